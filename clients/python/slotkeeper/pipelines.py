@@ -12,10 +12,11 @@ from typing import Any, cast
 from .batches import SETUP_FAILED, Batch, fit_warnings, is_final
 from .control import Control
 from .credentials import Credentials
+from .drafts import Draft, draft_of, keep_secrets_out
 from .env_files import EnvFile, EnvFiles, Secret, read_secrets
 from .jobs import pause
 from .runs import STAGES_MAX, Pipeline, PipelineFailed, is_unfinished, pipeline_path, visible_stages
-from .submission import Draft, Submission, draft_of, keep_secrets_out
+from .submission import Submission
 from .transport import Refused, SlotkeeperError, Unavailable
 from .values import JobRef, seconds, warn
 
@@ -46,6 +47,10 @@ def stage_drafts(credentials: Credentials, stages: Stages, common: Mapping[str, 
     return drafts
 
 
+def stage_requests(drafts: Mapping[str, Draft]) -> list[dict[str, Any]]:
+    return [{"job_id": name, **draft.submission()} for name, draft in drafts.items()]
+
+
 class Pipelines(Submission, Control):
     def submit_pipeline(self, pipeline_id: str, stages: Stages, **common: Any) -> Pipeline:
         """Creates the job `PIPELINE-STAGE` for each stage. If the cluster refuses one, or an id is in use, it creates none.
@@ -54,20 +59,16 @@ class Pipelines(Submission, Control):
         The options in `common` apply to every stage that lacks them, and its `env` and `env_files` add to a stage's own.
         """
         drafts = stage_drafts(self._credentials(), stages, common)
-        answer = self.request("POST", "/v1/pipelines", {"pipeline_id": pipeline_id, "stages": self._complete_stages(drafts)})
+        self._upload_all(drafts.values())
+        with self._explaining_launchers(drafts.values()):
+            answer = self.request("POST", "/v1/pipelines", {"pipeline_id": pipeline_id, "stages": stage_requests(drafts)})
 
-        self._warn_if_not_notified(drafts.values())
+        self._warn_of_cluster(drafts.values())
         told: set[str] = set()
         for batch in answer["stages"]:
             for doubt in fit_warnings(batch, told):
                 warn(doubt)
         return self.pipeline(pipeline_id)
-
-    def _complete_stages(self, drafts: Mapping[str, Draft]) -> list[dict[str, Any]]:
-        self._check_limits(list(drafts.values()))
-        for draft in drafts.values():
-            self._complete(draft, draft.options.get("queue"))
-        return [{"job_id": name, **draft.submission()} for name, draft in drafts.items()]
 
     def wait_pipeline(self, pipeline: JobRef, *, timeout: float | timedelta | None = None) -> Pipeline:
         """Returns the pipeline once it has succeeded. Otherwise raises `PipelineFailed`, once its last stage has ended.

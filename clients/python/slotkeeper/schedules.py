@@ -8,11 +8,12 @@ from pathlib import Path
 from typing import Any, TypedDict, cast
 from urllib.parse import quote, urlencode
 
+from .drafts import Draft, keep_secrets_out, read_sources
 from .env_files import EnvFile, EnvFiles, check_count, read_secrets, recorded_paths
-from .pipelines import Pipelines, Stages, stage_drafts
+from .pipelines import Pipelines, Stages, stage_drafts, stage_requests
 from .runs import Stage
 from .scripts import excerpts
-from .submission import Draft, command_of, keep_secrets_out, read_sources
+from .submission import command_of
 from .tables import Lines, Rows
 from .transport import Refused
 from .values import Word, date_text, given, warn, word
@@ -143,11 +144,12 @@ class Schedules(Pipelines):
             # A forgotten `env_files` must not upload the password with the folder.
             keep_secrets_out(list(drafts.values()), secret_files(earlier))
 
-        completed = self._complete_stages(drafts)
-        work = {"job": first.submission()} if stages is None else {"stages": completed}
-        stored: Schedule = self.request("PUT", schedule_path(schedule), given(every=every, zone=zone, **work))
+        self._upload_all(drafts.values())
+        work = {"job": first.submission()} if stages is None else {"stages": stage_requests(drafts)}
+        with self._explaining_launchers(drafts.values()):
+            stored: Schedule = self.request("PUT", schedule_path(schedule), given(every=every, zone=zone, **work))
 
-        self._warn_if_not_notified(drafts.values())
+        self._warn_of_cluster(drafts.values())
         warn_if_no_run_can_start(stored)
         return stored
 

@@ -2,174 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from datetime import date, timedelta
-from itertools import islice
-from pathlib import Path, PurePath
+from pathlib import Path
+from time import time as unix_time
 from typing import Any, Literal, cast
 from urllib.parse import urlencode
 
-from .batches import INPUT_FILES_MAX, Batch, Setup, add_inputs, fit_warnings, is_final, named_inputs
-from .credentials import Credentials
-from .env_files import EnvFiles, Secret, read_secrets, recorded_paths
-from .folder import Folder
+from .batches import Batch, Setup, fit_warnings, is_final
+from .drafts import Draft, draft_of, keep_secrets_out, read_sources
+from .env_files import EnvFiles, read_secrets, recorded_paths
 from .jobs import Job, Jobs, job_path
 from .runs import visible_stages
 from .scripts import excerpts
 from .services import HealthCheck, Migrate, Replicas
 from .store import Store
-from .tables import Lines, Rows, Table, read_table
+from .tables import Lines, Rows
 from .transport import Refused, SlotkeeperError, Unavailable
-from .values import (
-    Indexes,
-    JobRef,
-    JobRefs,
-    Paths,
-    Word,
-    date_text,
-    event_names,
-    given,
-    id_of,
-    ids_of,
-    indexes_text,
-    path_texts,
-    warn,
-    word,
-)
+from .values import Indexes, JobRef, JobRefs, Paths, Word, given, id_of, indexes_text, warn
 
-# The options of a batch that the API takes in another form. A conversion gives None for an option to leave out.
-CONVERSIONS: dict[str, Callable[[Any], object]] = {
-    "array": lambda indexes: indexes_text(indexes, "array"),
-    "begin": date_text,
-    **dict.fromkeys(["notify", "visible_to"], event_names),
-    **dict.fromkeys(["input_from", "after", "after_any", "after_failure", "after_any_failure"], ids_of),
-    **dict.fromkeys(["results", "required_results"], path_texts),
-}
+# The `job_id` of `Unavailable` for a job whose number is unknown. No real id has a blank.
+UNANSWERED = re.compile(r"unanswered (?P<sent_at>\d+) (?P<key>\S+)")
+# Seconds. The lowest `idempotency_retention`.
+KEY_LIFETIME = 15 * 60
 
 
-@dataclass
-class Draft:
-    """A submission on its way. `options` are those of the job, and `body` is the batch."""
-
-    job_id: str | None
-    options: dict[str, Any]
-    private_env: bool | None
-    body: dict[str, Any]
-    inputs: list[dict[str, object]]
-    launcher: str | None
-    launch: dict[str, Any]
-    input_sources: list[Path]
-    folder: Folder | None
-    table: Table | None
-    secrets: dict[str, Secret]
-
-    def new_job(self) -> dict[str, Any]:
-        return given(**self.options, private_env=self.private_env or None)
-
-    def submission(self) -> dict[str, Any]:
-        return {**self.new_job(), "files": self.inputs, "batch": self.body}
-
-
-def draft_of(
-    credentials: Credentials,
-    job: JobRef | None,
-    launcher: str | None = None,
-    args: Sequence[Word] = (),
-    *,
-    command: Sequence[Word] = (),
-    env: Mapping[str, Word] | None = None,
-    env_files: EnvFiles | None = None,
-    private_env: bool | None = None,
-    files: Iterable[str | Path] = (),
-    dir: str | Path | Folder | None = None,
-    each_line: Lines | None = None,
-    each_row: Rows | None = None,
-    setup: str | Setup | None = None,
-    setup_key: Paths | None = None,
-    setup_fresh: bool = False,
-    confirmed: bool = False,
-    **members: Any,
-) -> Draft:
-    """Takes the options of `submit`, and sends nothing."""
-    launch = launch_of(launcher, args, command, env, members.get("image"))
-    if isinstance(files, (str, PurePath)):
-        raise TypeError("`command`, `args` and `files` are lists")
-    if members.get("array") is None and isinstance(members.get("tasks"), range):
-        members["array"] = members.pop("tasks")
-
-    options = given(**{name: members.pop(name, None) for name in ("queue", "priority", "name")})
-    converted = given(**{name: convert(members.pop(name, None)) for name, convert in CONVERSIONS.items()})
-    body = {**converted, **given(setup=setup_member(setup, setup_key, setup_fresh)), **members}
-    # The server gives a service a longer default.
-    if body.get("replicas") is None:
-        body.setdefault("on_disconnect", {"keep_for": "10m"})
-
-    job_id = None if job is None else id_of(job)
-    # One more than the limit, so that `add_inputs` refuses a huge directory early.
-    found = list(islice(named_inputs(files, credentials), INPUT_FILES_MAX + 1))
-    inputs, sources = add_inputs([], found), [source for source, _, _ in found]
-    secrets = read_secrets(env_files, confirmed)
-    folder, table = read_sources(credentials, dir, each_line, each_row)
-
-    if confirmed:
-        body["confirmed"] = True
-    elif scripts := excerpts(launch["args"], {target: source for source, target, _ in found}, folder, members.get("chdir")):
-        body["scripts"] = scripts
-    return Draft(job_id, options, private_env, body, inputs, launcher, launch, sources, folder, table, secrets)
-
-
-def keep_secrets_out(drafts: Sequence[Draft], earlier: Iterable[Path] = ()) -> None:
-    """The upload of one stage can have the secret of another, or one of the `earlier` version of a schedule."""
-    secret_files = {secret.path for draft in drafts for secret in draft.secrets.values()}.union(earlier)
-    for draft in drafts if secret_files else ():
-        for source in draft.input_sources:
-            if source.resolve() in secret_files:
-                raise ValueError(f"`files` would send the secret {source}, which every backup would then contain")
-        if draft.folder:
-            draft.folder.leave_out(secret_files)
-
-
-def launch_of(
-    launcher: str | None, args: Sequence[Word], command: Sequence[Word], env: Mapping[str, Word] | None, image: str | None
-) -> dict[str, Any]:
-    """Leaves out the launcher, which may depend on the queue."""
-    if any(isinstance(words, (str, bytes, PurePath)) for words in (args, command)):
-        raise TypeError("`command`, `args` and `files` are lists")
-    lacks_work = launcher is None and not command and image is None
-    if lacks_work or (command and (args or launcher is not None)):
-        raise TypeError("`submit` takes either `command=[...]`, or a `launcher` and perhaps `args`")
-
-    return {
-        "args": [word(value, "`command`" if command else "`args`") for value in command or args],
-        "env": {name: word(value, f"the variable {name}") for name, value in dict(env or {}).items()},
-    }
-
-
-def setup_member(setup: str | Setup | None, key: Paths | None, is_fresh: bool) -> dict[str, Any] | None:
-    """`key` and `is_fresh` add to what `setup` has."""
-    keys = path_texts(key) or []
-    if setup is None:
-        if keys or is_fresh:
-            raise TypeError("`setup_key` and `setup_fresh` need a `setup`")
+def unanswered_key(job_id: object) -> str | None:
+    """The key that repeats the submission, if `job_id` stands for an unknown number."""
+    if not (isinstance(job_id, str) and (found := UNANSWERED.fullmatch(job_id))):
         return None
-    if not isinstance(setup, (str, Mapping)):
-        raise TypeError(f"`setup` is a shell command in one text, or a dict with `run`, not {setup!r:.80}")
-
-    member: dict[str, Any] = {"run": setup} if isinstance(setup, str) else dict(setup)
-    member["key"] = (path_texts(member.get("key")) or []) + keys
-    member["fresh"] = is_fresh or member.get("fresh", False)
-    return member
-
-
-def read_sources(
-    credentials: Credentials, dir: str | Path | Folder | None, each_line: Lines | None, each_row: Rows | None
-) -> tuple[Folder | None, Table | None]:
-    folder = dir if dir is None or isinstance(dir, Folder) else Folder(dir, credentials)
-    for doubt in folder.doubts() if folder else ():
-        warn(doubt)
-    return folder, read_table(each_line, each_row)
+    if unix_time() - int(found["sent_at"]) > KEY_LIFETIME:
+        advice = "look for the job with `slotkeeper jobs list`, and submit it without `job_id` if it is missing"
+        raise ValueError(f"the first submission is over 15 minutes old, so a repeated one could run twice; {advice}")
+    return found["key"]
 
 
 def command_of(job: Mapping[str, Any]) -> list[str]:
@@ -261,14 +128,16 @@ class Submission(Jobs, Store):
         first process so long before the time limit, and at the notice of a preemption or drain.
         `members` are those of the request, such as `tasks`, `parallel`, `retries`, `gang` and `profile`.
         An equal batch changes nothing, and warns if it has ended. After `Unavailable`, repeat the call with the error's `job_id`.
-        With an `idempotency_key` in place of `job_id`, the job gets its number in the same write. Repeat that call unchanged.
+        A call with an `idempotency_key` in place of `job_id` is repeated unchanged.
         Warns if the batch cannot start on the present machines.
 
         With `replicas`, the call creates or updates the service `job_id`, and returns its `Replicas`.
         Each replica finds its `port` in PORT, and gets requests only while its `health` check passes.
         `visible_to` names further queues that may read the endpoints. `migrate` sets the pace of an update.
         """
-        if replicas is not None and job_id is None:
+        repeated_key = unanswered_key(job_id)
+        named = None if repeated_key else job_id
+        if replicas is not None and named is None:
             raise TypeError("a service needs a `job_id`, so that the next submission updates it")
         if idempotency_key is not None and (job_id is not None or not idempotency_key):
             raise TypeError("`idempotency_key` must not be empty, and is for a job without `job_id`")
@@ -286,33 +155,46 @@ class Submission(Jobs, Store):
             **members,
         }
         options.update(command=command, env=env, private_env=private_env, files=files, confirmed=confirmed)
-        draft = draft_of(self._credentials(), job_id, launcher, args, **options)
+        draft = draft_of(self._credentials(), named, launcher, args, **options)
         keep_secrets_out([draft])
 
+        began = int(unix_time())
         try:
             if replicas is not None:
                 return self._submit_service(draft)
-            running = self._matching_job(draft)
-            self._check_limits([draft])
-            self._complete(draft, running["queue"] if running else queue)
-            batch = self._send(draft, running, idempotency_key)
+            return self._submit_batch(draft, idempotency_key or repeated_key)
         except Unavailable as error:
-            error.job_id = draft.job_id
+            if job_id is not None:
+                error.job_id = id_of(job_id)
+            elif error.idempotency_key and not idempotency_key:
+                error.job_id = f"unanswered {began} {error.idempotency_key}"
             raise
 
-        self._warn_if_not_notified([draft])
+    def _submit_batch(self, draft: Draft, key: str | None) -> Batch:
+        # An upload belongs to the queue of the job, which may exist.
+        running = self._matching_job(draft) if draft.has_uploads() else None
+        self._upload_all([draft], running["queue"] if running else None)
+
+        answer = None if running else self._create(draft, key)
+        if answer is None:
+            batch = self._add_to_job(draft, running or self._matching_job(draft))
+        else:
+            batch = answer["batch"] or self.batch(answer["job_id"])
+            if answer.get("is_named_as_schedule"):
+                unchanged = "the schedule of that name is unchanged; `put_schedule` replaces it"
+                warn(f"job `{answer['job_id']}` runs once, and {unchanged}")
+
+        self._warn_of_cluster([draft], answer["has_store"] if answer else None)
         for doubt in fit_warnings(batch):
             warn(doubt)
         return batch
 
     def _submit_service(self, draft: Draft) -> Replicas:
-        # An update that names no queue stays in its own, so its uploads belong there.
-        running = self._running_job(id_of(draft.job_id))
-        self._check_limits([draft])
-        self._complete(draft, draft.options.get("queue", running["queue"] if running else None))
-        answer = self.request("POST", "/v1/jobs", {"job_id": draft.job_id, **draft.submission()})
+        self._upload_all([draft], self._queue_of(draft) if draft.has_uploads() else None)
+        with self._explaining_launchers([draft]):
+            answer = self.request("POST", "/v1/jobs", {"job_id": draft.job_id, **draft.submission()})
 
-        self._warn_if_not_notified([draft])
+        self._warn_of_cluster([draft])
         return cast(Replicas, answer["service"])
 
     def retry(
@@ -379,12 +261,13 @@ class Submission(Jobs, Store):
                     files |= recorded_paths(self.batch(stage).get("env_files", {}).values())
         return files
 
-    def _warn_if_not_notified(self, drafts: Iterable[Draft]) -> None:
-        if not any("notify" in draft.body for draft in drafts):
-            return
-        # The work is stored already, so a failure of this question must not look like a failed submission.
+    def _warn_of_cluster(self, drafts: Collection[Draft], has_store: bool | None = None) -> None:
+        """Warns of options that have no effect. `has_store` is None if the answer to the submission does not say."""
+        # The work is stored already, so a failure of these questions must not look like a failed submission.
         with suppress(SlotkeeperError):
-            if not self.request("GET", "/v1/notifications")["has_receiver"]:
+            if any("results" in draft.body for draft in drafts) and not (self._has_store() if has_store is None else has_store):
+                warn("the servers have no option `store`, so the results stay on the machines")
+            if any("notify" in draft.body for draft in drafts) and not self.request("GET", "/v1/notifications")["has_receiver"]:
                 warn("no notification is sent, because the cluster's operator has not set up a receiver")
 
     def _matching_job(self, draft: Draft) -> Job | None:
@@ -393,82 +276,82 @@ class Submission(Jobs, Store):
             check_options(running, draft.options)
         return running
 
-    def _check_limits(self, drafts: Sequence[Draft]) -> None:
-        """Lets the server refuse a job before anything is uploaded for it. The sizes of its files are checked already."""
-        if not any(draft.folder or draft.table or draft.secrets for draft in drafts):
+    def _queue_of(self, draft: Draft) -> str | None:
+        """The queue that the job has or is going to have, unless that is the caller's default."""
+        if "queue" in draft.options or draft.job_id is None:
+            return draft.options.get("queue")
+        running = self._running_job(draft.job_id)
+        return running["queue"] if running else None
+
+    def _upload_all(self, drafts: Collection[Draft], job_queue: str | None = None) -> None:
+        """Uploads the secrets, tables and folders, and names them in the drafts."""
+        if not any(draft.has_uploads() for draft in drafts):
             return
         for draft in drafts:
-            batch = {"launch": {"launcher": draft.launcher or "command", **draft.launch}, **draft.body}
-            job = {**draft.new_job(), "batch": batch, "files": [{**file, "content": ""} for file in draft.inputs]}
+            self._check_limits(draft)
+
+        for draft in drafts:
+            queue = draft.options.get("queue", job_queue)
+            if draft.secrets:
+                draft.body["env_files"] = self._upload_secrets(draft.secrets, queue, draft.job_id)
+            if draft.table:
+                draft.body["table"] = self._upload_table(draft.table, queue, draft.job_id)
+            if draft.folder and self._has_store():
+                draft.body["dir_id"] = self._upload(draft.folder.chunks(), queue, job_id=draft.job_id)
+            elif draft.folder:
+                draft.folder.add_to(draft.inputs)
+
+    def _check_limits(self, draft: Draft) -> None:
+        """Lets the server refuse a job before anything is uploaded for it. The sizes of its files are checked already."""
+        job = {**draft.submission(), "files": [{**file, "content": ""} for file in draft.inputs]}
+        try:
+            self._retry("POST", "/v1/job-checks", job, None, 0)
+        except Refused as refusal:
+            # A server of 0.7.0 checks only the submission.
+            if refusal.code != "not_found":
+                raise
+
+    def _create(self, draft: Draft, key: str | None) -> dict[str, Any] | None:
+        """Creates the job with its work in one request. Returns None if the id is in use."""
+        submission = {**given(job_id=draft.job_id), **draft.submission()}
+        with self._explaining_launchers([draft]):
             try:
-                self._retry("POST", "/v1/job-checks", job, None, 0)
+                return cast("dict[str, Any]", self.request("POST", "/v1/jobs", submission, idempotency_key=key))
             except Refused as refusal:
-                # A server of 0.7.0 checks only the submission.
-                if refusal.code != "not_found":
-                    raise
+                # The server checks the default queue before the id, so any refusal can be wrong for a job that exists.
+                if draft.job_id is not None and (refusal.code == "batch_conflict" or self._running_job(draft.job_id)):
+                    return None
+                raise
 
-    def _complete(self, draft: Draft, queue: str | None) -> None:
-        """Adds what depends on the queue: the launcher, and the uploaded secrets, table and folder."""
-        launcher = self._command_launcher(queue) if draft.launcher is None else draft.launcher
-        draft.body.setdefault("launch", {"launcher": launcher, **draft.launch})
-
-        folder, table = draft.folder, draft.table
-        if draft.secrets:
-            draft.body["env_files"] = self._upload_secrets(draft.secrets, queue, draft.job_id)
-        if table:
-            draft.body["table"] = self._upload_table(table, queue, draft.job_id)
-
-        has_results = "results" in draft.body
-        has_store = bool(folder or has_results) and self._has_store()
-        if folder and has_store:
-            draft.body["dir_id"] = self._upload(folder.chunks(), queue, job_id=draft.job_id)
-        elif folder:
-            folder.add_to(draft.inputs)
-        if has_results and not has_store:
-            warn("the servers have no option `store`, so the results stay on the machines")
-
-    def _send(self, draft: Draft, running: Job | None, key: str | None) -> Batch:
-        submission = draft.submission()
-        if key:
-            return self._submit_new(submission, key)
-
-        # The number comes first, so that `Unavailable` can name the job and a repeated call cannot run it twice.
-        if draft.job_id is None:
-            draft.job_id = self._free_number()
-        if not running:
-            try:
-                return self._submit_new({"job_id": draft.job_id, **submission})
-            except Refused as refusal:
-                # The id is in use.
-                if refusal.code != "batch_conflict":
-                    raise
-            running = self._matching_job(draft)
+    def _add_to_job(self, draft: Draft, running: Job | None) -> Batch:
+        """For an id that is in use. Without `running`, its job has just ended."""
+        job_id = id_of(draft.job_id)
+        if draft.chooses_launcher:
+            draft.body["launch"]["launcher"] = self._command_launcher(running["queue"] if running else self._queue_of(draft))
 
         if not running:
-            self.request("PUT", job_path(draft.job_id), draft.new_job())
+            self.request("PUT", job_path(job_id), draft.new_job())
         elif draft.private_env:
             self.put_job(running, queue=running["queue"], priority=running["priority"], private_env=True)
-        batch = self._put_batch(draft.job_id, draft.body, draft.inputs, is_new=not running)
+        batch = self._put_batch(job_id, draft.body, draft.inputs, is_new=not running)
 
         # A new batch can be cancelled at once by its dependency.
         if running and running.get("batch") and is_final(batch):
-            ended = f"job `{draft.job_id}` has ended already with the status {batch['status']}, so nothing new runs"
+            ended = f"job `{job_id}` has ended already with the status {batch['status']}, so nothing new runs"
             warn(f"{ended}; call `delete_job` first, or give `name` in place of the id")
         return batch
 
-    def _submit_new(self, submission: Mapping[str, object], key: str | None = None) -> Batch:
-        """Creates the job with its work in one write."""
-        answer = self.request("POST", "/v1/jobs", submission, **given(idempotency_key=key))
-        if answer.get("is_named_as_schedule"):
-            warn(f"job `{answer['job_id']}` runs once, and the schedule of that name is unchanged; `put_schedule` replaces it")
-        return cast(Batch, answer["batch"] or self.batch(answer["job_id"]))
-
-    def _free_number(self) -> str:
-        while True:
-            number: str = self.request("POST", "/v1/job-numbers")["job_id"]
-            # Somebody may just have chosen it as an id.
-            if not self._running_job(number):
-                return number
+    @contextmanager
+    def _explaining_launchers(self, drafts: Iterable[Draft]) -> Iterator[None]:
+        """Raises `LookupError` in place of a refusal to choose a launcher."""
+        try:
+            yield
+        except Refused as refusal:
+            if refusal.problem.get("field", "").endswith("choose_launcher"):
+                for draft in drafts:
+                    if draft.chooses_launcher:
+                        self._command_launcher(self._queue_of(draft))
+            raise
 
     def _command_launcher(self, queue: str | None) -> str:
         names: list[str] = self.request("GET", f"/v1/launchers?{urlencode(given(queue=queue))}").get("any_command", [])

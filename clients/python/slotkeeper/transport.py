@@ -12,10 +12,9 @@ import ssl
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from .context import Context, current_context, is_address
@@ -55,7 +54,7 @@ class Refused(SlotkeeperError):
 class Unavailable(SlotkeeperError):
     """No server gave a final answer in time. A write may have taken effect: repeat it with `idempotency_key` to find out."""
 
-    # Set by `submit` once the job has an id. Repeat the call with it, or a numbered job may run twice.
+    # Set by `submit`. Repeat the call with it, or a numbered job may run twice. It then only stands for the unknown number.
     job_id: str | None = None
 
     def __init__(self, cause: str, idempotency_key: str | None) -> None:
@@ -63,8 +62,7 @@ class Unavailable(SlotkeeperError):
         self.idempotency_key = idempotency_key
 
 
-@dataclass(frozen=True)
-class Request:
+class Request(NamedTuple):
     method: str
     path: str
     headers: dict[str, str]
@@ -72,8 +70,7 @@ class Request:
     wait: float = 0.0
 
 
-@dataclass(frozen=True)
-class Retry:
+class Retry(NamedTuple):
     """A try without a final answer."""
 
     cause: str

@@ -1,6 +1,7 @@
 """Commands, numbered jobs, chains, their owner's controls, and results, through the Python client."""
 
 import pickle
+import time
 from pathlib import Path
 
 import pytest
@@ -62,6 +63,12 @@ def test_a_command_needs_exactly_one_launcher_for_it(tmp_path):
     with dev_cluster() as cluster:
         with pytest.raises(LookupError, match="--allow-commands"):
             cluster.submit(command=["true"])
+        with pytest.raises(LookupError, match="--allow-commands"):
+            cluster.submit("service", command=["true"], replicas=1)
+        with pytest.raises(LookupError, match="--allow-commands"):
+            cluster.submit_pipeline("run", {"a": {}, "b": {}}, command=["true"])
+        with pytest.raises(LookupError, match="--allow-commands"):
+            cluster.put_schedule("nightly", every="1d", command=["true"])
         with shell_agent(cluster, tmp_path, f"{ANY_COMMAND}\nlaunchers.other.any_command = true"):
             await_launcher(cluster)
             with pytest.raises(LookupError, match="one of any, other"):
@@ -95,35 +102,43 @@ def test_a_refused_submission_leaves_not_even_a_deleted_job(cluster):
 
 
 @pytest.fixture
-def writes(cluster, monkeypatch):
-    """The paths of the client's writes."""
-    request, paths = cluster.request, []
+def requests(cluster, monkeypatch):
+    """All that the client sends, as `METHOD PATH`."""
+    try_once, sent = cluster._try_once, []
 
-    def recording(method, path, *more, **options):
-        if method != "GET":
-            paths.append(path)
-        return request(method, path, *more, **options)
+    def recording(server, request, *more, **options):
+        sent.append(f"{request.method} {request.path}")
+        return try_once(server, request, *more, **options)
 
-    monkeypatch.setattr(cluster, "request", recording)
-    return paths
+    monkeypatch.setattr(cluster, "_try_once", recording)
+    return sent
 
 
-def test_a_submission_is_one_write(cluster, writes):
-    job = shell(cluster, "test -s test_jobs.py", job_id="one-write", files=[__file__], priority=2)
-    assert writes == ["/v1/jobs"]
+@pytest.mark.parametrize("options", [{}, {"job_id": "one-request"}, {"idempotency_key": "one"}, {"results": "copy"}])
+def test_a_submission_is_one_request(cluster, requests, options):
+    job = shell(cluster, "cp test_jobs.py copy", files=[__file__], priority=2, **options)
+    assert requests == ["POST /v1/jobs"]
     assert (status(cluster, job), cluster.job(job)["priority"]) == ("succeeded", 2)
 
 
-def test_a_job_that_exists_gets_its_files_and_its_batch(cluster, writes):
+def test_a_service_and_its_update_are_one_request_each(cluster, requests):
+    cluster.submit("service", command=["sleep", "600"], replicas=0)
+    assert cluster.submit("service", command=["sleep", "601"], replicas=0)["version"] == 2
+    assert requests == ["POST /v1/jobs"] * 2
+    cluster.delete_job("service")
+
+
+def test_a_job_that_exists_gets_its_files_and_its_batch(cluster):
     cluster.put_job("existing", priority=2)
+    with pytest.raises(ValueError, match="exists, in queue `default` with priority 2"):
+        shell(cluster, "true", job_id="existing", queue="absent")
+
     job = shell(cluster, "test -s test_jobs.py", job_id="existing", files=[__file__])
-    assert writes == ["/v1/jobs/existing", "/v1/jobs/existing/inputs", "/v1/jobs/existing/batch"]
     assert (status(cluster, job), cluster.job(job)["priority"]) == ("succeeded", 2)
 
 
-def test_a_submission_with_a_key_gets_its_number_in_its_write_and_runs_once(cluster, writes):
+def test_a_submission_with_a_key_runs_once(cluster):
     job = shell(cluster, "true", idempotency_key="once")
-    assert writes == ["/v1/jobs"]
     assert status(cluster, job) == "succeeded"
     assert shell(cluster, "true", idempotency_key="once") == job
 
@@ -141,22 +156,46 @@ def test_a_job_that_appears_during_a_submission_keeps_its_options(cluster, monke
     assert (status(cluster, job), cluster.job(job)["priority"]) == ("succeeded", 7)
 
 
-def test_a_submission_without_an_answer_is_repeated_under_its_number(cluster, monkeypatch):
-    request = cluster.request
+def unanswered(cluster, monkeypatch, job_id, *, arrives=True, **options):
+    """The `job_id` of the error of a submission whose answer is lost."""
+    retry = cluster._retry
 
-    def losing(method, path, *more, **options):
-        answer = request(method, path, *more, **options)
-        if (method, path) == ("POST", "/v1/jobs"):
-            raise Unavailable("the answer is lost", None)
-        return answer
+    def losing(method, path, body, key, *more, **others):
+        if path != "/v1/jobs":
+            return retry(method, path, body, key, *more, **others)
+        if arrives:
+            retry(method, path, body, key, *more, **others)
+        raise Unavailable("the answer is lost", key)
 
     with monkeypatch.context() as patch, pytest.raises(Unavailable) as failure:
-        patch.setattr(cluster, "request", losing)
-        cluster.submit(command=["true"])
-    job = failure.value.job_id
-    assert status(cluster, job) == "succeeded"
+        patch.setattr(cluster, "_retry", losing)
+        cluster.submit(job_id, command=["true"], **options)
+    return failure.value.job_id
+
+
+@pytest.mark.parametrize("arrives", [True, False])
+@pytest.mark.parametrize("options", [{}, {"each_line": ["a"], "confirmed": True}])
+def test_a_submission_without_an_answer_is_repeated_with_the_errors_id(cluster, monkeypatch, arrives, options):
+    first = int(shell(cluster, "true"))
+    job_id = unanswered(cluster, monkeypatch, None, arrives=arrives, **options)
+    assert unanswered(cluster, monkeypatch, job_id, arrives=arrives, **options) == job_id
+
+    # Another write in between must not replace the stored answer.
+    cluster.put_job("unrelated")
+    batch = cluster.submit(job_id, command=["true"], **options)
+    assert status(cluster, batch) == "succeeded"
+    assert [int(batch["job_id"]), int(shell(cluster, "true"))] == [first + 1, first + 2]
+
+
+def test_only_a_named_job_is_repeated_after_the_cluster_may_have_forgotten_the_key(cluster, monkeypatch):
+    named, numbered = (unanswered(cluster, monkeypatch, job_id) for job_id in ("named", None))
+    assert status(cluster, named) == "succeeded"
+
+    monkeypatch.setattr("slotkeeper.submission.unix_time", lambda: time.time() + 901)
     with pytest.warns(UserWarning, match="nothing new runs"):
-        assert cluster.submit(job, command=["true"])["status"] == "succeeded"
+        cluster.submit(named, command=["true"])
+    with pytest.raises(ValueError, match="could run twice"):
+        cluster.submit(numbered, command=["true"])
 
 
 def test_a_wait_behind_a_failed_job_raises_and_a_retry_mends_the_chain(cluster, tmp_path):
