@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import base64
 import json
-import secrets
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 from .jobs import Jobs, job_path
+from .keys import transfer_number
 from .transport import Refused
 from .values import given
 
@@ -47,7 +46,7 @@ class Reads(Jobs):
 
     def _relayed(self, job_id: str, below: str, **query: object) -> Any:
         path = f"{job_path(job_id)}/processes{below}?{urlencode(given(**query))}"
-        return self._retry("GET", path, None, None, ANSWER_TIMEOUT + LOG_WAIT, transfer=secrets.randbits(53))
+        return self._retry("GET", path, None, None, ANSWER_TIMEOUT + LOG_WAIT, transfer=transfer_number())
 
     def _read_all(self, reads: Sequence[Read]) -> Iterator[Any]:
         """The answer to each read, or its `Refused`. A request is sent only when its answers are needed."""
@@ -78,7 +77,7 @@ class Reads(Jobs):
                 break
 
         path = f"{job_path(reads[0].process['job_id'])}/reads"
-        body = self._retry("POST", path, {"reads": listed}, None, ANSWER_TIMEOUT + LOG_WAIT, transfer=secrets.randbits(53))
+        body = self._retry("POST", path, {"reads": listed}, None, ANSWER_TIMEOUT + LOG_WAIT, transfer=transfer_number())
         try:
             answers = list(decode_answers(body))
         except (ValueError, AttributeError):
@@ -88,6 +87,8 @@ class Reads(Jobs):
         return answers
 
     def _read_singly(self, reads: Sequence[Read]) -> list[Any]:
+        from concurrent.futures import ThreadPoolExecutor
+
         with ThreadPoolExecutor(SINGLE_READS_AT_ONCE) as pool:
             return list(pool.map(self._read_or_refusal, reads[:SINGLE_READS_AT_ONCE]))
 

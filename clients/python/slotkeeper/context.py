@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -51,6 +50,9 @@ class Context:
         with suppress(ValueError):
             if self.servers() == list(servers):
                 return
+
+        import tempfile
+
         with suppress(OSError):
             # A file that root writes under `sudo` would lock the folder's owner out.
             if os.name == "posix" and self._folder.stat().st_uid != os.geteuid():

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import os
-import uuid
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
 
@@ -246,6 +244,8 @@ class Download(Output):
         return {task["index"]: copies[task["index"]] for task in tasks}
 
     def _copy_group(self, sources: Sequence[Source], wanted: Wanted) -> list[Copy]:
+        from concurrent.futures import ThreadPoolExecutor
+
         self._search(sources, wanted.patterns)
         self._copy_small_files(sources, wanted)
         with ThreadPoolExecutor(TASKS_AT_ONCE) as pool:
@@ -313,7 +313,7 @@ def warn_if_reduced(job_id: str, copies: Mapping[int, Copy], wanted: Wanted) -> 
 def write_whole(target: Path, pieces: Iterable[bytes], *, is_executable: bool) -> None:
     """The file gets its name last, so that a part never passes for the whole."""
     target.parent.mkdir(parents=True, exist_ok=True)
-    draft = target.with_name(f".slotkeeper-{uuid.uuid4()}")
+    draft = target.with_name(f".slotkeeper-{os.urandom(16).hex()}")
     mode = 0o777 if is_executable else 0o666
 
     try:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
 from pathlib import Path, PurePath
 from typing import TypedDict, Union
 
@@ -22,10 +21,11 @@ class EnvFile(TypedDict, total=False):
     path: str
 
 
-@dataclass(frozen=True)
 class Secret:
-    path: Path
-    value: str = field(repr=False)
+    """It is no tuple, whose `repr` would show the value."""
+
+    def __init__(self, path: Path, value: str) -> None:
+        self.path, self.value = path, value
 
 
 def check_count(count: int) -> None:

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import os
 import re
-import subprocess
-from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import NamedTuple
 
 IGNORE_FILE = ".slotkeeperignore"
 MEMBER = r"\[:\w+:\]|\\."
@@ -29,8 +28,7 @@ NAMED_CLASSES = {
 WILDCARDS = {"**/": "(?:.+/)?", "?": "[^/]"}
 
 
-@dataclass(frozen=True)
-class Rule:
+class Rule(NamedTuple):
     """One line. Its pattern matches whole absolute paths."""
 
     pattern: re.Pattern[str]
@@ -38,8 +36,7 @@ class Rule:
     only_directories: bool
 
 
-@dataclass(frozen=True)
-class Rules:
+class Rules(NamedTuple):
     """The lines that apply in one directory, from the top down."""
 
     gits: tuple[Rule, ...] = ()
@@ -51,7 +48,7 @@ class Rules:
 
     def enter(self, directory: Path, is_in_repository: bool) -> Rules:
         rules = self._enter_repository(directory, is_in_repository) if (directory / ".git").exists() else self
-        return replace(rules, gits=rules.gits + read(directory / ".gitignore"), ours=rules.ours + read(directory / IGNORE_FILE))
+        return rules._replace(gits=rules.gits + read(directory / ".gitignore"), ours=rules.ours + read(directory / IGNORE_FILE))
 
     def _enter_repository(self, root: Path, is_in_repository: bool) -> Rules:
         # The rules of one repository do not reach into another.
@@ -69,7 +66,7 @@ class Rules:
         return self._git_ignores(path, is_directory) and path not in self.tracked
 
     def for_child(self, directory: Path) -> Rules:
-        return replace(self, is_ignored=last_match(self.ours, directory, True) is None and self._git_ignores(directory, True))
+        return self._replace(is_ignored=last_match(self.ours, directory, True) is None and self._git_ignores(directory, True))
 
     def _git_ignores(self, path: Path, is_directory: bool) -> bool:
         return self.is_ignored or bool(last_match(self.gits, path, is_directory))
@@ -85,6 +82,8 @@ def last_match(rules: tuple[Rule, ...], path: Path, is_directory: bool) -> bool 
 
 def git(directory: Path, *words: str) -> str:
     """What git prints. That is nothing if it is missing or fails."""
+    import subprocess
+
     try:
         done = subprocess.run(["git", "-c", "core.fsmonitor=false", *words], cwd=directory, capture_output=True, check=False)
     except OSError:

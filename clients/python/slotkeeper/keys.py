@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import os
-import uuid
+
+
+def transfer_number() -> int:
+    """A random number that JSON keeps exactly."""
+    return int.from_bytes(os.urandom(7), "big") >> 3
 
 
 class KeySequence:
     """Numbered keys for one write at a time."""
 
     def __init__(self) -> None:
-        self._name, self._number = uuid.uuid4().hex, 0
+        self._name, self._number = os.urandom(16).hex(), 0
 
     @staticmethod
     def take() -> KeySequence:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path, PurePosixPath
+from typing import TYPE_CHECKING
 
-from .folder import Folder
+if TYPE_CHECKING:
+    from .folder import Folder
 
 SCRIPTS_MAX, SCRIPT_BYTES_MAX = 256, 1 << 20
 VARIABLE = re.compile(rb"SLOTKEEPER_(ROW_|TASK_INPUT)")

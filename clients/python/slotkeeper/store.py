@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import hashlib
-import secrets
 from collections.abc import Iterable, Mapping
 from urllib.parse import urlencode
 
 from .env_files import EnvFile, Secret
+from .keys import transfer_number
 from .tables import Table
 from .transport import Transport
 from .values import given, warn
@@ -48,6 +47,8 @@ class Store(Transport):
 
     def _upload(self, chunks: Iterable[bytes], queue: str | None, **members: object) -> str:
         """Returns the `dir_id`. Sends only the chunks that the caller cannot name yet."""
+        import hashlib
+
         query = "" if queue is None else f"?{urlencode({'queue': queue})}"
         chunk_ids = []
         for chunk in chunks:
@@ -61,7 +62,7 @@ class Store(Transport):
 
     def _put_chunk(self, path: str, chunk: bytes) -> None:
         """Waits until the leader admits the upload, so that a busy link carries only a few chunks at a time."""
-        number = secrets.randbits(53)
+        number = transfer_number()
         while len(chunk) > SMALL_CHUNK_BYTES:
             if self.request("GET", f"/v1/transfers/{number}/turn", wait=STORE_WAIT)["admitted"]:
                 break

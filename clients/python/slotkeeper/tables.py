@@ -6,11 +6,9 @@ import csv
 import io
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from pathlib import PurePath
 from typing import Union
 
-from .folder import cut
 from .values import Word, decode_text, word
 
 TABLE_BYTES_MAX = 64 << 20
@@ -20,17 +18,16 @@ Lines = Union[str, PurePath, Iterable[Word]]
 Rows = Union[str, PurePath, Iterable[Mapping[str, object]]]
 
 
-@dataclass(frozen=True)
 class Table:
-    format: str
-    content: bytes
-
-    def __post_init__(self) -> None:
-        if not self.content:
+    def __init__(self, format: str, content: bytes) -> None:
+        if not content:
             raise ValueError("the table is empty, so there is no task")
-        check_size(len(self.content))
+        check_size(len(content))
+        self.format, self.content = format, content
 
     def chunks(self) -> Iterator[bytes]:
+        from .folder import cut
+
         return cut(bytearray(self.content), 1)
 
 

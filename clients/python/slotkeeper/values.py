@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import inspect
 import operator
 import os
+import sys
 import warnings
 from collections.abc import Iterable, Mapping
 from datetime import date, datetime, timedelta, timezone
 from numbers import Number
 from pathlib import PurePath
+from types import FrameType
 from typing import Any, SupportsIndex, Union
 
 # A job's id or number, or an answer such as that of `submit`.
@@ -30,7 +31,8 @@ def given(**members: object) -> dict[str, Any]:
 
 def warn(text: str) -> None:
     """The warning names the line that has called this package."""
-    frame, level = inspect.currentframe(), 1
+    frame: FrameType | None = sys._getframe()
+    level = 1
     while frame and frame.f_globals.get("__package__") == __package__:
         frame, level = frame.f_back, level + 1
     warnings.warn(text, stacklevel=level)
