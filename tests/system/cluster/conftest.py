@@ -4,6 +4,7 @@ from harness import add_hub, sandbox_of, tools
 from harness.releases import released_program
 from harness.suites import tool
 
+from .packages import python_tools
 from .secured import SecuredCluster
 from .team import Team
 
@@ -21,6 +22,16 @@ def needs(program, root, cluster_tools, namespaces):
 @tool
 def duckdb():
     tools.conda("duckdb", "duckdb-cli")
+
+
+@tool
+def installers():
+    return python_tools("numpy==2.4.6")
+
+
+@tool
+def strace():
+    tools.debian("strace")
 
 
 @tool

@@ -1,6 +1,25 @@
 """Three secured servers with a shared folder as their store, and a tenant."""
 
+import os
+import shutil
+
 from harness import Fleet, Security, wait_for, write_toml
+
+AGENT_ID = 61000
+PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
+
+
+def as_packaged(program, work_dir, *own_files):
+    """The words that run an agent with the user, capabilities and umask of the systemd units."""
+    work_dir.mkdir(mode=0o751)
+    for path in (work_dir, *own_files):
+        os.chown(path, AGENT_ID, AGENT_ID)
+
+    program = shutil.copy(program, f"{work_dir}.program")
+    rights = [f"--{kind}-caps=+chown,+kill,+setgid,+setuid" for kind in ("inh", "ambient")]
+    user = [f"--reuid={AGENT_ID}", f"--regid={AGENT_ID}", "--clear-groups", "--no-new-privs"]
+    variables = ["env", "-i", "--default-signal", f"PATH={PATH}", "RESTRICT_WORK_NAMESPACES=1"]
+    return ["setpriv", *user, *rights, *variables, "sh", "-c", 'umask 027; exec "$@"', "sh", program]
 
 
 class SecuredCluster:

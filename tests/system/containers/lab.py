@@ -6,22 +6,19 @@ import json
 import os
 import pty
 import select
-import shutil
 import struct
 import subprocess
 import termios
 import time
 
-from cluster.secured import SecuredCluster
+from cluster.secured import SecuredCluster, as_packaged
 from harness import PATIENCE_SECONDS, Slotkeeper, wait_for
 
 from .registry import Registry, base_layer
 
-AGENT_ID = 61000
 # For a launcher whose user must be known in advance.
 WORK_USER = "61001:61002"
 DEFAULT_USERS = range(1879048192, 2147352576)
-PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 class Lab(SecuredCluster):
@@ -38,20 +35,12 @@ class Lab(SecuredCluster):
         return {key: value for key, value in (own | keys).items() if value is not None}
 
     def agent(self, name="agent", launchers=None, is_packaged=False, **keys):
-        program = self.as_packaged(self.folder / name) if is_packaged else ()
+        program = ()
+        if is_packaged:
+            (token := self.fleet.secrets / f"{name}.token").touch(0o600)
+            own_files = (token, self.fleet.secrets, self.fleet.ca, self.registry.ca)
+            program = as_packaged(self.fleet.program, self.folder / name, *own_files)
         super().agent(name, launchers, program, **keys)
-
-    def as_packaged(self, work_dir):
-        """The program with the user, capabilities and umask of the systemd units."""
-        work_dir.mkdir(mode=0o751)
-        (token := self.fleet.secrets / f"{work_dir.name}.token").touch(0o600)
-        for path in (work_dir, token, self.fleet.secrets, self.fleet.ca, self.registry.ca):
-            os.chown(path, AGENT_ID, AGENT_ID)
-        program = shutil.copy(self.fleet.program, f"{work_dir}.program")
-        rights = [f"--{kind}-caps=+chown,+kill,+setgid,+setuid" for kind in ("inh", "ambient")]
-        user = [f"--reuid={AGENT_ID}", f"--regid={AGENT_ID}", "--clear-groups", "--no-new-privs"]
-        variables = ["env", "-i", "--default-signal", f"PATH={PATH}", "RESTRICT_WORK_NAMESPACES=1"]
-        return ["setpriv", *user, *rights, *variables, "sh", "-c", 'umask 027; exec "$@"', "sh", program]
 
     def attempt(self, script, *options, image=None):
         return self.user.run("run", "--image", image or self.image, *options, "--", "sh", "-ec", script)

@@ -4,7 +4,9 @@ import os
 import subprocess
 from pathlib import Path
 
-from .lab import PATH, WORK_USER
+from cluster.secured import PATH
+
+from .lab import WORK_USER
 from .registry import entry, layer
 
 PROJECT = r"""

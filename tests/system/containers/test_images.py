@@ -6,6 +6,7 @@ import subprocess
 import tarfile
 import time
 
+import pytest
 from harness import TOP, start_dev, wait_for
 
 from .hub import Hub
@@ -327,3 +328,17 @@ def test_the_tests_of_launched_work_pass_in_containers(lab, program_tests):
     # These expect the machine's numbers of GPUs, and have no CDI specification. The test of a slot's own GPU covers that.
     filters += ["--skip=a_launched_process_sees_only_its_own_devices", "--skip=work_gets_a_home_a_user_its_threads"]
     subprocess.run([program_tests, *filters], env=os.environ | {"TEST_IMAGE": image}, check=True)
+
+
+@pytest.mark.parametrize("is_packaged", [False, True], ids=["root", "packaged"])
+def test_a_set_up_runs_once_in_each_image_and_its_result_is_read_only(lab, is_packaged):
+    lab.agent(is_packaged=is_packaged)
+    install = 'cd "$SLOTKEEPER_SETUP_DIR"; mkdir bin; echo "echo $(cat /version /proc/sys/kernel/random/uuid | xargs)" >bin/tool'
+    setup = ["--setup", f"{install}; chmod +x bin/tool; touch /left"]
+    use = 'tool; test ! -e /left; if chmod u+w "$SLOTKEEPER_SETUP_DIR/bin/tool"; then exit 1; fi'
+
+    # The tag stays the same.
+    for version in ("old", "new"):
+        image = lab.registry.push("team/app:1", [lab.base, layer(entry("version", f"{version}\n".encode()))])
+        first, second = (lab.prints(use, *setup, image=image) for _ in range(2))
+        assert first == second and first.startswith(f"{version} ")
