@@ -31,9 +31,9 @@ echo ready; exec sleep 3600
 """
 # The work users may be unable to run any other Python.
 SYSTEM_PYTHON = "/usr/bin/python3"
-# The second call keeps the job alive after the first has ended.
+# The second call keeps the task alive after the first has ended. Large arguments of an initializer go through the store.
 EXECUTOR = """import subprocess, slotkeeper
-with slotkeeper.Executor(slotkeeper.Client()) as pool:
+with slotkeeper.Executor(slotkeeper.Client(), 1, initializer=len, initargs=[open("call").read() + 2**20 * " "]) as pool:
     for outcome in pool.map(subprocess.getoutput, [open("call").read(), "sleep 3600"]):
         print("returned", flush=True)
 """
@@ -222,7 +222,7 @@ class Scene:
         self.note_processes(RUNNING, [*PATHS, self.login_path])
         self.note_processes(ENDED, PATHS)
         self.note_processes(RETRIED, ["data"])
-        self.note_processes(self.executor_job, [".slotkeeper-calls", ".slotkeeper-outcomes"])
+        self.note_processes(self.executor_job, [".slotkeeper-parts", ".slotkeeper-outcomes"])
         # Bob and Carol name Alice's process under jobs of their own.
         self.processes += [Process(job, self.active[0], ["notes", "out/result"]) for job in ("reused", "borrower")]
         self.dir_ids, self.chunk_ids = self.stored_ids("dirs"), self.stored_ids("chunks")

@@ -15,6 +15,7 @@ ESLINT = ["eslint@10.17.0", "typescript-eslint@8.80.0", "typescript@6.0"]
 PYTHON_FOLDERS = ["tests", "benches", "chaos", "clients/python", "examples"]
 TYPED_BENCHMARKS = [
     "commands",
+    "executor",
     "ageing",
     "backup",
     "batch",
@@ -24,6 +25,7 @@ TYPED_BENCHMARKS = [
     "replication",
     "schedules",
     "services",
+    "setup",
     "tenants",
 ]
 

@@ -257,7 +257,7 @@ def test_optuna_gets_results_and_exceptions_through_a_killed_leader(user):
         "with Executor": "study.enqueue_trial({'x': 0})\nstudy.enqueue_trial({'x': 2})\nwith Executor",
     }
     user.write("search.py", recipe("Optuna", "python", changes) + "print(*(trial.state.name for trial in study.trials))\n")
-    # The workers have cloudpickle from Dask.
+    # Dask brings cloudpickle.
     user.start("python3 search.py", "optuna", "distributed")
     with user.leader_killed(held_slots=4):
         output = user.output()

@@ -1,0 +1,216 @@
+"""Pickles a call when it is submitted, so that what many calls share is kept and sent only once.
+
+A call has two pickles. Its body has the function and the arguments, and names the script's functions and classes as plain
+`pickle` does. Its definitions have those by value, with the globals that they use. A task loads the body for each call,
+and the definitions only when they change.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import itertools
+import operator
+import pickle
+import sys
+import threading
+import types
+import typing
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any
+from weakref import WeakValueDictionary
+
+import cloudpickle  # type: ignore[import-untyped, import-not-found, unused-ignore]
+
+from . import script
+from .payload import Part, Payload, Pickle
+
+PART_BYTES_MIN = 1 << 10
+# The search for shared objects enters only containers with so few items, and only so deeply.
+ITEMS_MAX, DEPTH_MAX = 16, 4
+
+LAZY_IMPORT = getattr(types, "LazyImportType", None)
+CACHE = type(functools.lru_cache(abs))
+LOCKS = {type(threading.Lock()): "Lock", type(threading.RLock()): "RLock"}
+
+
+class Output:
+    """`pickle` writes in frames of 64 KiB, and a larger string or buffer in one piece."""
+
+    def __init__(self, piece_of: Callable[[bytes], bytes | Part]) -> None:
+        self.pieces: Pickle = []
+        self._piece_of = piece_of
+
+    def write(self, data: Any) -> None:
+        self.pieces.append(self._piece_of(bytes(data.raw() if isinstance(data, pickle.PickleBuffer) else data)))
+
+
+class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
+    """Sends the script's code by value, for `script` to rebuild."""
+
+    def __init__(self, output: Output, classes: dict[int, type]) -> None:
+        super().__init__(output)
+        self._classes = classes
+
+    def reducer_override(self, value: Any) -> Any:
+        if type(value) is LAZY_IMPORT:
+            return reduce_lazy_import(value)
+        if type(value) is CACHE and value.__module__ == "__main__":
+            return script.make_cache, (value.__wrapped__, value.cache_parameters())
+        if type(value) is typing.NewType and value.__module__ == "__main__":
+            return typing.NewType, (value.__name__, value.__supertype__)
+
+        value = with_readable_annotations(value)
+        reduced = super().reducer_override(value)
+        # Only what goes by value has a function that sets its state.
+        if reduced is NotImplemented or len(reduced) < 6:
+            return reduced
+        return self._reduce_class(value, reduced) if isinstance(value, type) else self._reduce_function(value, reduced)
+
+    def _reduce_class(self, value: type, reduced: Any) -> Any:
+        make, arguments, state, _, _, fill = reduced
+        script.classes[id(value)] = self._classes[id(value)] = value
+        name = value.__name__ if value.__name__ == value.__qualname__ and script.is_in_script(value) else None
+
+        # Without its slots, the task's copy would return objects with a `__dict__`, which the caller's class cannot load.
+        if "__slots__" in vars(value) and isinstance(arguments[3], dict):
+            arguments[3]["__slots__"] = value.__slots__  # type: ignore[attr-defined]
+        return script.make_class, (id(value), name, make, *arguments), (fill, state), None, None, script.fill_class
+
+    def _reduce_function(self, function: types.FunctionType, reduced: Any) -> Any:
+        make, (code, _, *others), (attributes, slots), _, _, fill = reduced
+        names = names_in(code)
+        for value in slots["__globals__"].values():
+            slots["_cloudpickle_submodules"] += submodules(resolved(value), names)
+        if function.__globals__ is not vars(sys.modules["__main__"]):
+            return reduced
+
+        filling = fill, (attributes, {**slots, "__globals__": {}}), self._globals_to_send(slots["__globals__"])
+        return script.make_function, (make, code, *others), filling, None, None, script.fill_function
+
+    def _globals_to_send(self, used_globals: dict[str, Any]) -> dict[str, Any]:
+        return used_globals
+
+
+class BodyPickler(ScriptPickler):
+    """Leaves the script's own names to the definitions."""
+
+    def __init__(self, output: Output, classes: dict[int, type]) -> None:
+        super().__init__(output, classes)
+        self.names: set[str] = set()
+
+    def reducer_override(self, value: Any) -> Any:
+        if isinstance(value, (type, types.FunctionType, CACHE)) and script.is_in_script(value):
+            self.names.add(value.__qualname__.partition(".")[0])
+            return NotImplemented
+        return super().reducer_override(value)
+
+    def _globals_to_send(self, used_globals: dict[str, Any]) -> dict[str, Any]:
+        self.names.update(used_globals)
+        return {}
+
+
+class DefinitionsPickler(ScriptPickler):
+    def reducer_override(self, value: Any) -> Any:
+        # Each process of a local pool has its own copy of a global lock.
+        if type(value) in LOCKS:
+            return script.make_lock, (LOCKS[type(value)],)
+        return super().reducer_override(value)
+
+
+def with_readable_annotations(value: Any) -> Any:
+    """From Python 3.14 on, an annotation can name what does not exist, and cloudpickle evaluates them all."""
+    if not isinstance(value, types.FunctionType) or (value.__module__ != "__main__" and "<locals>" not in value.__qualname__):
+        return value
+    with suppress(NameError, AttributeError, ImportError):
+        value.__annotations__  # noqa: B018
+        return value
+
+    copy = types.FunctionType(value.__code__, value.__globals__, value.__name__, value.__defaults__, value.__closure__)
+    for name in ("__kwdefaults__", "__qualname__", "__module__", "__doc__", "__dict__"):
+        setattr(copy, name, getattr(value, name))
+    return copy
+
+
+def resolved(value: Any) -> Any:
+    with suppress(ModuleNotFoundError):
+        return value.resolve() if type(value) is LAZY_IMPORT else value
+    return value
+
+
+def names_in(code: types.CodeType) -> set[str]:
+    inner = (names_in(constant) for constant in code.co_consts if isinstance(constant, types.CodeType))
+    return set(code.co_names).union(*inner)
+
+
+def submodules(package: object, names: set[str]) -> Iterator[types.ModuleType]:
+    """Those that code with these names may reach. Cloudpickle misses the lazy ones, and those of inner functions."""
+    if not (isinstance(package, types.ModuleType) and "__path__" in vars(package)):
+        return
+    prefix = f"{package.__name__}."
+    lazy = {name[len(prefix) :].partition(".")[0] for name in list(getattr(sys, "lazy_modules", ())) if name.startswith(prefix)}
+
+    for name in sorted(names):
+        if name in lazy:
+            with suppress(ImportError):
+                importlib.import_module(prefix + name)
+        if module := sys.modules.get(prefix + name):
+            yield module
+            yield from submodules(module, names - {name})
+
+
+def reduce_lazy_import(placeholder: Any) -> Any:
+    try:
+        return operator.getitem, ([placeholder.resolve()], 0)
+    except ModuleNotFoundError as error:
+        # The call may not use the module, or only the workers may have it.
+        return script.import_lazily, (error.name,)
+
+
+def leaves(value: object, depth: int = DEPTH_MAX) -> Iterator[object]:
+    """The objects of a call that may be large."""
+    if isinstance(value, functools.partial):
+        value = (value.func, value.args, value.keywords)
+
+    if depth and isinstance(value, (tuple, list, dict)) and type(value) in (tuple, list, dict) and len(value) <= ITEMS_MAX:
+        for item in value.values() if isinstance(value, dict) else value:
+            yield from leaves(item, depth - 1)
+    elif isinstance(value, (str, bytes)):
+        yield from [value] if len(value) >= PART_BYTES_MIN else []
+    elif not (value is None or isinstance(value, (int, float, types.FunctionType, types.BuiltinFunctionType))):
+        yield value
+
+
+class Packer:
+    def __init__(self) -> None:
+        self._parts: WeakValueDictionary[bytes, Part] = WeakValueDictionary()
+        # An outcome can name any class that was sent, so those must stay.
+        self._classes: dict[int, type] = {}
+        self._numbers = itertools.count()
+        self._previous_ids: set[int] = set()
+
+    def pack(self, call: tuple[Callable[..., Any], Any, Any], definitions: dict[frozenset[str], Pickle]) -> Payload:
+        """`call` is the function with its arguments and keywords. The calls of one `map` share their `definitions`."""
+        body = Output(self._piece_of)
+        pickler = BodyPickler(body, self._classes)
+
+        # An object that is pickled first gives the same bytes in each call. The pickler's memo keeps references to it whole.
+        found = sorted(leaves(call), key=lambda leaf: id(leaf) not in self._previous_ids)
+        self._previous_ids = set(map(id, found))
+        for value in (*found, call):
+            pickler.dump(value)
+
+        names = frozenset(pickler.names)
+        if names not in definitions:
+            definitions[names] = self._define(names)
+        return Payload(definitions[names], body.pieces)
+
+    def _define(self, names: frozenset[str]) -> Pickle:
+        output, main = Output(self._piece_of), vars(sys.modules["__main__"])
+        if names:
+            DefinitionsPickler(output, self._classes).dump({name: main[name] for name in sorted(names)})
+        return output.pieces
+
+    def _piece_of(self, data: bytes) -> bytes | Part:
+        return data if len(data) < PART_BYTES_MIN else self._parts.setdefault(data, Part(next(self._numbers), data))
