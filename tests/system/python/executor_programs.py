@@ -6,7 +6,10 @@ A program makes its executor with `pools.make`, and is started in its project's 
 from dataclasses import dataclass, field
 
 POOLS = """
-import concurrent.futures, os
+import concurrent.futures, os, signal
+
+# In the background, the tests inherit an ignored SIGINT.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 
 def make(max_workers=2, **options):
     if "SLOTKEEPER_SERVERS" not in os.environ:
@@ -154,17 +157,22 @@ PROGRAMS = {
         LOCK, MISSING, Metres = threading.Lock(), object(), typing.NewType("Metres", int)
         @functools.lru_cache(maxsize=None)
         def fibonacci(n): return n if n < 2 else fibonacci(n - 1) + fibonacci(n - 2)
+        @functools.singledispatch
+        def kind(value): return "other"
+        kind.register(tuple, lambda value: "tuple")
+        class Row(typing.NamedTuple):
+            size: int
         class Table:
             @functools.cached_property
             def size(self): return Metres(4)
         def work(default=MISSING):
             with LOCK:
-                return fibonacci(50), default is MISSING, Table().size
+                return fibonacci(50), default is MISSING, Table().size, kind(Row(1))
         if __name__ == "__main__":
             with pools.make() as pool:
                 print(pool.submit(work).result(), pool.submit(fibonacci, 10).result())
         """,
-        "(12586269025, True, 4) 55",
+        "(12586269025, True, 4, 'tuple') 55",
     ),
     # distributed 3733, joblib 1055
     "each call has its own arguments": Program(
@@ -259,8 +267,10 @@ PROGRAMS = {
         lazy import xml.dom.minidom
         lazy import not_installed
         lazy from fractions import Fraction
+        type Tree = list[Tree] | int
+        def size(tree: Tree): return 1
         def work(is_special: Undefined = False):
-            if is_special:
+            if is_special and size(0):
                 return not_installed.answer
             return json.dumps(str(Fraction(2, 4))), xml.dom.minidom.parseString("<a/>").firstChild.tagName
         if __name__ == "__main__":

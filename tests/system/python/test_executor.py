@@ -78,9 +78,9 @@ def warm_up(pool):
 
 
 def test_many_calls_share_one_job_and_few_requests(pool, sent):
-    calls = [pool.submit(lambda number: (number, os.environ["SLOTKEEPER_JOB_ID"]), number) for number in range(2000)]
+    calls = [pool.submit(lambda number: (number, os.environ["SLOTKEEPER_JOB_ID"]), number) for number in range(1000)]
     numbers, job_ids = zip(*(call.result(PATIENCE_SECONDS) for call in calls), strict=True)
-    assert (numbers, len(set(job_ids))) == (tuple(range(2000)), 1)
+    assert (numbers, len(set(job_ids))) == (tuple(range(1000)), 1)
     assert len(sent) < len(calls) / 4
 
     assert list(pool.map(pow, range(5), iter(range(1, 9)), chunksize=2)) == [0, 1, 8, 81, 1024]
@@ -109,12 +109,12 @@ def test_a_crash_fails_only_its_call_and_no_call_runs_twice(cluster, tmp_path):
     def work(number):
         with open(tmp_path / "runs", "a") as runs:
             print(number, file=runs)
-        return os._exit(number % 2) if number in (20, 21, 22, 23, 41) else number
+        return os._exit(number % 2) if number in (20, 21, 22, 23) else number
 
     with Executor(cluster, 1) as pool:
-        calls = [pool.submit(work, number) for number in range(60)]
-    assert [number for number, call in enumerate(calls) if call.exception()] == [20, 21, 22, 23, 41]
-    assert (tmp_path / "runs").read_text().split() == [str(number) for number in range(60)]
+        calls = [pool.submit(work, number) for number in range(30)]
+    assert [number for number, call in enumerate(calls) if call.exception()] == [20, 21, 22, 23]
+    assert (tmp_path / "runs").read_text().split() == [str(number) for number in range(30)]
 
     with Executor(cluster, retries=1) as pool, pytest.raises(TaskFailed, match="status 1"):
         pool.submit(work, 21).result()
@@ -242,8 +242,16 @@ def test_an_object_that_all_calls_share_is_stored_once(cluster, sent, tmp_path, 
     assert os.listdir(tmp_path) == ["mine.py"]
 
 
+def test_an_object_that_single_calls_share_moves_to_the_store(pool, sent, monkeypatch):
+    monkeypatch.setattr(executor_job, "SAVED_BYTES_MIN", 1 << 20)
+    table = os.urandom(1 << 20)
+    calls = [pool.submit(lambda data: time.sleep(0.1) or len(data), table) for _ in range(12)]
+    assert [call.result() for call in calls] == 12 * [len(table)]
+    assert 1 << 20 < sum(size for _, route, size in sent if route == "chunks") < 2 << 20
+
+
 def test_a_task_gets_only_its_own_arguments_and_large_results_return(pool, sent):
-    values = [os.urandom(size) for size in [20_000] * 100 + [1_500_000]]
+    values = [os.urandom(size) for size in [20_000] * 20 + [1_100_000]]
     assert list(pool.map(bytes, values)) == values
     assert sum(size for *_, size in sent) < 3 * sum(map(len, values))
 

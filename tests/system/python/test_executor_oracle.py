@@ -1,14 +1,16 @@
 """`ProcessPoolExecutor` is the oracle of `Executor`: each program prints the same under both, or the manual says why not."""
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
-from pathlib import Path
+from concurrent.futures import ThreadPoolExecutor
 from textwrap import dedent
 
 import cloudpickle
 import pytest
+import slotkeeper
 from harness import TOP, tools
 from harness.suites import tool
 
@@ -24,47 +26,52 @@ def oldest_python():
     return tools.conda_folder("python-3.9", "python=3.9") / "bin/python3"
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    with shell_cluster(tmp_path_factory.mktemp("agent"), "allow_commands = true") as started:
-        yield started
-
-
-def start(python, program, folder, variables):
+def output_of(python, program, folder, variables):
     for path, text in {"pools.py": POOLS, program.path: program.source, **program.others}.items():
         (folder / path).parent.mkdir(parents=True, exist_ok=True)
         (folder / path).write_text(dedent(text))
 
-    return subprocess.Popen(
-        [python, *(program.arguments or [program.path])],
-        cwd=folder,
-        env={"PYTHONPATH": f"{TOP}/clients/python:{Path(cloudpickle.__file__).parents[1]}", **variables},
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        text=True,
-        start_new_session=True,
-        # Under `nohup` or in the background, the tests inherit an ignored SIGINT.
-        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
-    )
+    command = [python, *(program.arguments or [program.path])]
+    streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with subprocess.Popen(command, cwd=folder, env=variables, text=True, start_new_session=True, **streams) as process:
+        try:
+            return process.communicate(timeout=PATIENCE_SECONDS)
+        except subprocess.TimeoutExpired:
+            os.killpg(process.pid, signal.SIGKILL)
+            return "no end", process.communicate()[1]
 
 
-def output_of(process):
-    try:
-        return process.communicate(timeout=PATIENCE_SECONDS)[0].strip()
-    except subprocess.TimeoutExpired:
-        os.killpg(process.pid, signal.SIGKILL)
-        return "no end"
+@pytest.fixture(scope="module")
+def runs(request, oldest_python, tmp_path_factory):
+    """Runs the selected programs side by side, because each waits for most of its time."""
+    selected = [item.callspec.params for item in request.session.items if item.module is request.module]
+    # In a copy, the programs can share their compiled modules.
+    packages = tmp_path_factory.mktemp("packages")
+    for package in (slotkeeper, cloudpickle):
+        shutil.copytree(*package.__path__, packages / package.__name__)
+    local = {"PYTHONPATH": str(packages)}
+
+    with shell_cluster(tmp_path_factory.mktemp("agent"), "allow_commands = true") as cluster, ThreadPoolExecutor(3) as threads:
+        remote = {**local, "SLOTKEEPER_SERVERS": ",".join(cluster.servers)}
+
+        def start(name, version):
+            python = oldest_python if version == OLDEST else sys.executable
+            folders = tmp_path_factory.mktemp("local"), tmp_path_factory.mktemp("remote")
+            return [
+                threads.submit(output_of, python, PROGRAMS[name], *place) for place in zip(folders, (local, remote), strict=True)
+            ]
+
+        yield {(case["name"], case["version"]): start(**case) for case in selected}
+        threads.shutdown(cancel_futures=True)
+        assert list(cluster.items("/v1/jobs", state="running")) == []
 
 
 @pytest.mark.parametrize(("name", "version"), CASES, ids=[f"{name}-{major}.{minor}" for name, (major, minor) in CASES])
-def test_a_program_prints_the_same_as_under_a_local_pool(cluster, oldest_python, tmp_path, tmp_path_factory, name, version):
-    program, python = PROGRAMS[name], oldest_python if version == OLDEST else sys.executable
-    # The programs share their compiled modules, and write none into the source.
-    cache = {"PYTHONPYCACHEPREFIX": str(tmp_path_factory.getbasetemp() / "bytecode")}
-    local = start(python, program, tmp_path / "local", cache)
-    remote = start(python, program, tmp_path / "remote", {**cache, "SLOTKEEPER_SERVERS": ",".join(cluster.servers)})
-
+def test_a_program_prints_the_same_as_under_a_local_pool(runs, name, version):
+    program = PROGRAMS[name]
     expected, words_of_the_manual = program.differs or (program.prints, "")
-    assert (output_of(local), output_of(remote)) == (program.prints, expected)
     assert words_of_the_manual in (TOP / "docs/guides/python.md").read_text()
-    assert list(cluster.items("/v1/jobs", state="running")) == []
+
+    for run, prints in zip(runs[name, version], (program.prints, expected), strict=True):
+        output, errors = run.result()
+        assert output.strip() == prints, errors

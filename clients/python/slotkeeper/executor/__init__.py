@@ -95,7 +95,7 @@ class Executor(concurrent.futures.Executor):
         if chunksize is not None and chunksize < 1:
             raise ValueError(f"`chunksize` is at least 1, not {chunksize}")
         if buffersize is not None:
-            self._check_open()
+            self._pool.check_open()
             return self._keep_alive(super().map(fn, *iterables, timeout=timeout, buffersize=buffersize))
 
         deadline = None if timeout is None else time.monotonic() + timeout
@@ -125,13 +125,9 @@ class Executor(concurrent.futures.Executor):
         """Python's buffered `map` ends early, without an error, once its executor is garbage collected."""
         yield from results
 
-    def _check_open(self) -> None:
-        if self._pool.is_shut_down:
-            raise RuntimeError("cannot schedule new futures after shutdown")
-
     def _start(self, function: Callable[..., Any], arguments: Iterable[tuple[Any, ...]], keywords: dict[str, Any]) -> list[Call]:
-        self._check_open()
         pool, calls, packed = self._pool, [], []
+        pool.check_open()
         if self._initializer and not pool.initializer:
             pool.initializer = pool.packer.pack((self._initializer, self._initargs, {}), {})
 
@@ -143,10 +139,7 @@ class Executor(concurrent.futures.Executor):
             except Exception as error:
                 call.set_exception(error)
 
-        with pool.lock:
-            self._check_open()
-            pool.calls.add(packed)
-        pool.ensure_job()
+        pool.add(packed)
         return calls
 
 

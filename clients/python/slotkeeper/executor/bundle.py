@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import functools
+import importlib.util
 import io
+import marshal
 import os
 import pkgutil
 import sys
@@ -28,7 +30,7 @@ echo "found none of $*; name an interpreter with the option python" >&2; exit 12
 START_IN_SETUP = f'set -- "$SLOTKEEPER_SETUP_DIR/bin/python3" "$@"\n{START}'
 # The bytecode of another version can crash the interpreter.
 MAIN = f"""import os, sys
-if sys.version_info[:2] != {sys.version_info[:2]}:
+if sys.version_info[0] < 3 or __import__("importlib.util").util.MAGIC_NUMBER != {importlib.util.MAGIC_NUMBER!r}:
     sys.exit("the caller has Python {sys.version_info[0]}.{sys.version_info[1]}, but %s is %s" % (sys.executable, sys.version))
 sys.path[0] = os.path.abspath(sys.path[0])
 from {TASK_PACKAGE}.runner import main
@@ -43,6 +45,12 @@ def command(python: str | Path | None, *, has_setup: bool) -> list[str | Path]:
     return ["sh", "-c", START_IN_SETUP if has_setup else START, "sh", *pythons]
 
 
+def compiled(module: str) -> bytes:
+    """Python would compile a source in an archive at each start of a task."""
+    spec: Any = importlib.util.find_spec(module)
+    return importlib.util.MAGIC_NUMBER + bytes(12) + marshal.dumps(spec.loader.get_code(module))
+
+
 @functools.cache
 def runner_archive() -> bytes:
     """It has the caller's cloudpickle, because the two sides need the same version."""
@@ -53,7 +61,7 @@ def runner_archive() -> bytes:
     ]
     files = {"__main__.py": MAIN.encode(), f"{TASK_PACKAGE}/__init__.py": b""}
     for source, target, modules in packages:
-        files.update({f"{target}/{module}.py": pkgutil.get_data(source, f"{module}.py") or b"" for module in modules})
+        files.update({f"{target}/{module}.pyc": compiled(f"{source}.{module}") for module in modules})
 
     content = io.BytesIO()
     with zipfile.ZipFile(content, "w") as archive:

@@ -136,11 +136,11 @@ class Calls:
             duration = max(self.duration, now - self.progress_at)
             return math.ceil(len(self.waiting) * min(1.0, duration / SLOW_CALL))
 
-    def shared_parts(self) -> set[Part]:
+    def shared_parts(self, among: Iterable[Part] | None = None) -> set[Part]:
         """The parts of most open calls, which every task will probably need."""
         with self.changed:
             least = max(SHARED_CALLS_MIN, len(self.open) / 2)
-            return {part for part, users in self._users.items() if users >= least}
+            return {part for part in (self._users if among is None else among) if self._users[part] >= least}
 
     def is_used(self, part: Part) -> bool:
         return part in self._users

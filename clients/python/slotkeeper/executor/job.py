@@ -22,7 +22,7 @@ from ..jobs import job_path
 from ..transport import Refused, SlotkeeperError, Unavailable
 from ..values import given
 from . import bundle
-from .calls import PATIENCE, Calls, TaskFailed
+from .calls import PATIENCE, Call, Calls, TaskFailed
 from .channel import LONG_POLLS_MAX
 from .payload import Part, Payload, size_of
 from .pickling import Packer
@@ -38,6 +38,8 @@ MASTER = "executor"
 TASKS = 100_000
 # Shared parts of this size go through the store, so that this program does not upload them for each task.
 STORED_BYTES_MIN = 1 << 20
+# Only a new job can get further stored parts. It follows if that saves uploads of this size.
+SAVED_BYTES_MIN = 8 << 20
 EVENTS = ["allocation_active", "allocation_ended", "batch_changed", "job_finished"]
 
 
@@ -59,6 +61,19 @@ class Pool:
         self.lock = threading.RLock()
         self.current: Job | None = None
         self.jobs: set[Job] = set()
+
+    def add(self, calls: list[tuple[Call, Payload]]) -> None:
+        # The second lock keeps the present tasks from calls that should wait for a new job.
+        with self.lock, self.calls.changed:
+            self.check_open()
+            self.calls.add(calls)
+            if calls and self.current and self.current.lacks(self.calls.shared_parts(calls[-1][1].parts())):
+                self.current.retire()
+        self.ensure_job()
+
+    def check_open(self) -> None:
+        if self.is_shut_down:
+            raise RuntimeError("cannot schedule new futures after shutdown")
 
     def ensure_job(self) -> None:
         """Starts a job if calls wait without one. If that fails, so do the calls."""
@@ -116,6 +131,10 @@ class Job:
     def ready_tasks(self) -> int:
         return sum(task.index is not None for task in self._tasks.copy().values())
 
+    def lacks(self, shared: set[Part]) -> bool:
+        size = size_of(shared - self._offered)
+        return size >= STORED_BYTES_MIN and size * max(1, self.ready_tasks()) >= SAVED_BYTES_MIN and self._calls.tasks_max > 1
+
     def forget(self, task: Task) -> None:
         del self._tasks[task.process["allocation_id"]]
         self.wake.set()
@@ -137,7 +156,7 @@ class Job:
         with self.pool.lock:
             self._has_failed = True
             calls = self._calls.withdraw(spare_running=False) if self.is_current() else []
-            self._retire()
+            self.retire()
         self._calls.fail(calls, error)
 
     def explain(self, process: Mapping[str, Any], cause: str, detail: str | None) -> str:
@@ -293,16 +312,14 @@ class Job:
         is_last = self.pool.is_shut_down or not threading.main_thread().is_alive()
         with self.pool.lock:
             if not self._calls.open and (is_last or time.monotonic() >= self._calls.progress_at + IDLE):
-                self._retire()
+                self.retire()
         return self.is_current()
 
     def _scale(self) -> None:
         further = self._calls.further_tasks()
-        if len(self._seen) > TASKS / 2 or (
-            further > 1 and size_of(self._calls.shared_parts() - self._offered) >= STORED_BYTES_MIN
-        ):
+        if len(self._seen) > TASKS / 2 or (further > 1 and self.lacks(self._calls.shared_parts())):
             with self.pool.lock:
-                self._retire()
+                self.retire()
             return
 
         busy = sum(bool(task.chunk) for task in self._tasks.copy().values())
@@ -312,7 +329,8 @@ class Job:
             self._client.set_parallel(self.id, parallel)
             self._parallel = parallel
 
-    def _retire(self) -> None:
+    def retire(self) -> None:
+        """Its tasks take no further call. The caller holds the pool's lock."""
         if self.is_current():
             self.pool.current = None
         self.wake.set()

@@ -31,7 +31,9 @@ PART_BYTES_MIN = 1 << 10
 ITEMS_MAX, DEPTH_MAX = 16, 4
 
 LAZY_IMPORT = getattr(types, "LazyImportType", None)
-CACHE = type(functools.lru_cache(abs))
+TYPE_ALIAS = getattr(typing, "TypeAliasType", None)
+CACHE, DISPATCHER = type(functools.lru_cache(abs)), functools.singledispatch(abs)
+WRAPPERS = (CACHE, typing.NewType, TYPE_ALIAS, types.FunctionType)
 LOCKS = {type(threading.Lock()): "Lock", type(threading.RLock()): "RLock"}
 
 
@@ -52,14 +54,13 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
     def __init__(self, output: Output, classes: dict[int, type]) -> None:
         super().__init__(output)
         self._classes = classes
+        self._aliases: set[object] = set()
 
     def reducer_override(self, value: Any) -> Any:
         if type(value) is LAZY_IMPORT:
             return reduce_lazy_import(value)
-        if type(value) is CACHE and value.__module__ == "__main__":
-            return script.make_cache, (value.__wrapped__, value.cache_parameters())
-        if type(value) is typing.NewType and value.__module__ == "__main__":
-            return typing.NewType, (value.__name__, value.__supertype__)
+        if type(value) in WRAPPERS and value.__module__ == "__main__" and (reduced := self._reduce_wrapper(value)):
+            return reduced
 
         value = with_readable_annotations(value)
         reduced = super().reducer_override(value)
@@ -68,13 +69,28 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
             return reduced
         return self._reduce_class(value, reduced) if isinstance(value, type) else self._reduce_function(value, reduced)
 
+    def _reduce_wrapper(self, value: Any) -> Any:
+        """Cloudpickle cannot send these, or sends only their names."""
+        if type(value) is CACHE:
+            return script.make_cache, (value.__wrapped__, value.cache_parameters())
+        if type(value) is typing.NewType:
+            return typing.NewType, (value.__name__, value.__supertype__)
+        if type(value) is TYPE_ALIAS:
+            # An alias that refers to itself cannot be built from its value.
+            is_recursive = value in self._aliases
+            self._aliases.add(value)
+            return TYPE_ALIAS, (value.__name__, object if is_recursive else value.__value__)
+        if value.__code__ is DISPATCHER.__code__:  # type: ignore[attr-defined]
+            return functools.singledispatch, (value.__wrapped__,), dict(value.registry), None, None, script.fill_dispatcher
+        return None
+
     def _reduce_class(self, value: type, reduced: Any) -> Any:
         make, arguments, state, _, _, fill = reduced
-        script.classes[id(value)] = self._classes[id(value)] = value
+        script.sent_classes[id(value)] = self._classes[id(value)] = value
         name = value.__name__ if value.__name__ == value.__qualname__ and script.is_in_script(value) else None
 
         # Without its slots, the task's copy would return objects with a `__dict__`, which the caller's class cannot load.
-        if "__slots__" in vars(value) and isinstance(arguments[3], dict):
+        if "__slots__" in vars(value) and isinstance(arguments[3], dict) and not issubclass(value, tuple):
             arguments[3]["__slots__"] = value.__slots__  # type: ignore[attr-defined]
         return script.make_class, (id(value), name, make, *arguments), (fill, state), None, None, script.fill_class
 

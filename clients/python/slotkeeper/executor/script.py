@@ -19,7 +19,7 @@ TASK_PACKAGE = "_slotkeeper_runner"
 CALLER_PACKAGE = "slotkeeper.executor"
 
 # Each class that was sent by value, under its `id` in the caller.
-classes: WeakValueDictionary[int, type] = WeakValueDictionary()
+sent_classes: WeakValueDictionary[int, type] = WeakValueDictionary()
 
 
 class Script:
@@ -28,6 +28,7 @@ class Script:
     def __init__(self) -> None:
         self.globals: dict[str, Any] = {}
         self.definitions = b""
+        self.classes: dict[int, type] = {}
         self.class_ids: dict[type, int] = {}
         self._installed: dict[tuple[object, str], object] = {}
         self._kept: set[tuple[object, str]] = {(None, "__file__"), (None, "__spec__")}
@@ -66,7 +67,10 @@ def fill_function(function: FunctionType, filling: tuple[Callable[..., object], 
 
 
 def make_class(class_id: int, name: str | None, make: Callable[..., type], *arguments: object) -> type:
-    made = make(*arguments)
+    # Making it again would repeat the effects of `__init_subclass__`.
+    if class_id not in script.classes:
+        script.classes[class_id] = make(*arguments)
+    made = script.classes[class_id]
     script.class_ids[made] = class_id
     if name:
         script.globals.update(script.changes(None, {name: made}))
@@ -79,13 +83,18 @@ def fill_class(made: type, filling: tuple[Callable[..., object], Any]) -> None:
 
 
 def callers_class(class_id: int) -> type:
-    return classes[class_id]
+    return sent_classes[class_id]
 
 
 def make_cache(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
     import functools
 
     return functools.lru_cache(**parameters)(function)
+
+
+def fill_dispatcher(function: Any, registry: dict[type, object]) -> None:
+    for kind, implementation in registry.items():
+        function.register(kind, implementation)
 
 
 def make_lock(name: str) -> Any:
