@@ -67,6 +67,11 @@ impl Work {
         named.map_or_else(|| format!("job {}", self.job_id), str::to_owned)
     }
 
+    /// Equal for the work with a set-up that was submitted together.
+    pub(crate) fn submission(&self) -> String {
+        format!("{} {}", self.job_id, self.document["submission_key"])
+    }
+
     pub(crate) fn task(&self) -> Option<Task> {
         serde::Deserialize::deserialize(self.document.get("task")?).ok()
     }

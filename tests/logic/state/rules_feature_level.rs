@@ -107,3 +107,14 @@ fn only_the_first_session_founds_a_cluster_at_a_level() {
     existing.apply(&found);
     assert_eq!((new.feature_level(), existing.feature_level()), (FeatureLevel::TWO, FeatureLevel::ONE));
 }
+
+#[test]
+fn a_launch_with_a_set_up_needs_level_8() {
+    let needed_with = |variable: &str| {
+        let env = [(variable.to_owned(), "{}".to_owned())].into();
+        let launch = Launch { launcher: Name::new("sh").unwrap(), args: Vec::new(), env };
+        codec::needed_by(|| codec::encode(&launch)).1
+    };
+    assert_eq!(needed_with(Launch::SETUP), FeatureLevel::EIGHT);
+    assert!(needed_with(Launch::FILES) <= FeatureLevel::SEVEN);
+}

@@ -28,6 +28,7 @@ mod restore;
 mod runs;
 mod saving;
 mod schedules;
+mod setup;
 mod sharing;
 mod store;
 mod stored_directories;

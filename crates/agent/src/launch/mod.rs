@@ -1,8 +1,8 @@
 //! Launchers: the agent has a supervisor run the process that an allocation names.
 //!
-//! `config` says what may run, and `plan` how. `inputs` fetches the files of the work, and `process` has a
-//! `supervisor` run it. `work_dir` has its files and its `journal`, which `results` serves and removes. The
-//! tasks of a batch can have one `shared_folder`.
+//! `config` says what may run, and `plan` how. `start` has `inputs` fetch the files of the work, `setup` build
+//! its environment, and `process` pass it to a `supervisor`. `work_dir` has its files and its `journal`, which
+//! `results` serves and removes. The tasks of a batch can have one `shared_folder`.
 //!
 //! `user` switches the Unix user, and `gpus` restricts work to its own cards. `images` pulls what a
 //! `container` runs. `replicas` checks services. `streams` serves `exec` and `port-forward`, and `metrics`
@@ -24,7 +24,9 @@ pub(crate) mod process;
 mod replicas;
 mod results;
 mod root_dir;
+mod setup;
 mod shared_folder;
+mod start;
 mod streams;
 mod supervisor;
 mod user;
@@ -43,7 +45,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use slotkeeper_api::capacity::task_managers::RegisterTaskManager;
 use slotkeeper_api::ids::{AllocationId, Name, TaskManagerSession};
-use slotkeeper_api::workload::launch::Launch;
 use slotkeeper_api::workload::launchers::{COMMAND_LAUNCHER, LauncherRule, LauncherRules};
 use slotkeeper_api::workload::relay::Finding;
 use slotkeeper_base::logging::{info, warn};
@@ -123,6 +124,7 @@ pub(crate) struct Launches {
     inputs: inputs::Inputs,
     dir_cache: dir_cache::DirCache,
     images: images::Images,
+    setups: setup::Setups,
     /// The program that sets up containers, or why there is none.
     runtime: Result<PathBuf, String>,
     /// Held while a new supervisor starts.
@@ -169,6 +171,7 @@ impl Launches {
             failures: Arc::clone(&table.failures),
             table,
             inputs: inputs::Inputs::default(),
+            setups: setup::Setups::default(),
             starting_supervisor: tokio::sync::Mutex::default(),
             ended_locally: Mutex::default(),
             replicas: replicas::Replicas::default(),
@@ -351,78 +354,6 @@ impl Launches {
             self.results.ended(id);
         }
     }
-
-    /// Fetches what the work needs, has the supervisor start its process, and waits until it has started.
-    async fn launch(&self, work: &Work, launch: Launch) -> Result<(), HookFailure> {
-        self.results.wait_for_room().await;
-        let identity = self.identity_of(work, &launch).await.map_err(HookFailure)?;
-
-        // `image` pins its layers in the cache. The future is boxed, so that other work needs no memory for a
-        // pull.
-        let image = Box::pin(self.image_of(work, &launch, &identity)).await.map_err(HookFailure)?;
-        let inputs = Box::pin(self.task_inputs(work, &launch))
-            .await
-            .map_err(|error| HookFailure(error.to_string()))?;
-        work.check_master_port().map_err(HookFailure)?;
-        self.replicas.claim_port(work).await.map_err(HookFailure)?;
-
-        let mut plan =
-            self.plan(work, &launch, &identity, image.as_ref(), &inputs.secrets).map_err(HookFailure)?;
-        self.prepare_flink(&mut plan, &launch).await.map_err(HookFailure)?;
-        let uploaded =
-            self.inputs.fetch_files(work, &self.client, &self.task_manager_id).await.map_err(HookFailure)?;
-        plan.files.extend(uploaded);
-        inputs.add_to(&mut plan);
-
-        // `chunks` pins the job's folder in the cache.
-        let mut chunks = None;
-        if let Some(dir) = launch.terms().files().map_err(|error| HookFailure(error.to_string()))?.dir {
-            let fetched = self.dir_cache.fetch(work, dir.id, &self.client, &self.task_manager_id).await;
-            plan.dir_chunks = chunks.insert(fetched.map_err(HookFailure)?).paths();
-        }
-        let plan = self.with_token(work, &launch.launcher, plan).await.map_err(HookFailure)?;
-
-        self.ensure_supervisor()
-            .await
-            .map_err(|error| HookFailure(LaunchSetupError::Supervisor(error).to_string()))?;
-
-        // The preparation may have outlasted the lease.
-        self.table.wait_for_lease(plan.keep_for).await;
-        let warning = plan.warning.clone();
-        let mut progress = self
-            .table
-            .start(plan, launch.launcher)
-            .ok_or_else(|| HookFailure("the supervisor has ended".to_owned()))?;
-        self.results.starting(work, warning);
-
-        match progress.wait_for(|progress| !matches!(progress, Progress::Starting)).await.as_deref() {
-            Ok(Progress::NotStarted(problem)) => Err(HookFailure(problem.clone())),
-            Ok(_) => Ok(()),
-            Err(_) => Err(HookFailure(AGENT_ENDED.to_owned())),
-        }
-    }
-
-    /// Replaces a supervisor that has died, or has ended with the work directory.
-    async fn ensure_supervisor(&self) -> io::Result<()> {
-        let _one_at_a_time = self.starting_supervisor.lock().await;
-        if self.table.has_own() {
-            return Ok(());
-        }
-
-        let config = self.config.clone();
-        let path = self.work_dir.0.clone();
-        let start = move || Link::start(&config, &WorkDir::create(&path)?, Vec::new());
-        let supervisor = tokio::task::spawn_blocking(start).await??;
-
-        // The new supervisor must enforce what the agent has promised the cluster.
-        if self.enforces_limits
-            && let Some(cause) = supervisor.hello.no_limits.clone()
-        {
-            return Err(io::Error::other(LaunchSetupError::Isolation(cause)));
-        }
-        self.gpus.check(&supervisor.hello)?;
-        self.table.use_own(supervisor)
-    }
 }
 
 impl Drop for Launches {
@@ -439,7 +370,7 @@ const AGENT_ENDED: &str = "the agent has ended";
 impl Hooks for Launches {
     async fn start(&self, work: &Work) -> Result<(), HookFailure> {
         let Some(launch) = work.launch() else { return self.hooks.start(work).await };
-        self.launch(work, launch).await.inspect_err(|_| self.failures.notify_one())?;
+        self.launch(work, launch).await.map_err(HookFailure).inspect_err(|_| self.failures.notify_one())?;
         self.begin_checks(work);
         Ok(())
     }
@@ -451,6 +382,7 @@ impl Hooks for Launches {
 
         self.replicas.note_stopping(work.allocation_id);
         self.await_withdrawal(work, reason).await;
+        self.abandon_setup(work).await?;
         self.stop_process(work, reason).await?;
         self.replicas.forget(work.allocation_id);
         Ok(())
@@ -467,17 +399,33 @@ impl Launches {
             StopReason::LeaseExpired => (Request::Kill(id), Duration::ZERO),
             _ => (Request::Terminate(id), self.stop_grace(work)),
         };
-        let Some(progress) = self.table.send(id, request) else { return Ok(()) };
+        if let Some(last) = self.end_process(id, request, grace).await? {
+            self.note_ended(id, matches!(last, Progress::Ended { is_empty: true }));
+        }
+        Ok(())
+    }
+
+    /// Waits until nothing of the process is left. `None` if there is no such process.
+    async fn end_process(
+        &self,
+        id: Uuid,
+        request: Request,
+        grace: Duration,
+    ) -> Result<Option<Progress>, HookFailure> {
+        let Some(progress) = self.table.send(id, request) else { return Ok(None) };
 
         let last = self.table.wait_for_stop(id, grace, progress).await;
         match last.ok_or_else(|| HookFailure(AGENT_ENDED.to_owned()))? {
             Progress::Stuck(problem) => Err(HookFailure(problem)),
             last => {
                 self.table.remove(id);
-                self.results.exited(id, matches!(last, Progress::Ended { is_empty: true }));
-                locked(&self.ended_locally).insert(id);
-                Ok(())
+                Ok(Some(last))
             }
         }
+    }
+
+    fn note_ended(&self, id: Uuid, is_empty: bool) {
+        self.results.exited(id, is_empty);
+        locked(&self.ended_locally).insert(id);
     }
 }

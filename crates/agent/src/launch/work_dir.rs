@@ -8,7 +8,7 @@
 //! metrics.prom            the sizes of what the agent keeps, for node_exporter
 //! synced                  the files of tasks that ended before its time are on the disk
 //! cache/ID                the chunks of the folders of `--dir`
-//! images/NAME/            the layers and the descriptions of images
+//! images/NAME/            the layers and the descriptions of images, and the environments of set-ups
 //! users/NAME.user         the owner of each id of `work_users`
 //! streams/NAME            the socket for each command of `exec`, until its supervisor has connected
 //! supervisors/NAME        the socket of each supervisor
@@ -16,6 +16,7 @@
 //! unpacked/NAME/          a job's folder that several tasks share
 //! ALLOCATION/open         the journal; renamed to `ended` once the cluster has ended the allocation
 //! ALLOCATION/stdout.log   and stderr.log, rotated to .1, .2, ...
+//! ALLOCATION/setup.log    the output of the set-up that built its environment
 //! ALLOCATION/work/        the working directory
 //! ALLOCATION/too-large    says why `work` was removed
 //! ALLOCATION/unsynced     a restart of the machine may have cut its files short
@@ -253,6 +254,10 @@ impl AllocationDir {
 
     pub(super) fn log(&self, stderr: bool) -> PathBuf {
         self.0.join(if stderr { "stderr.log" } else { "stdout.log" })
+    }
+
+    pub(super) fn setup_log(&self) -> PathBuf {
+        self.0.join("setup.log")
     }
 
     pub(super) fn write_note(&self, name: &str, note: &impl Serialize) -> io::Result<()> {

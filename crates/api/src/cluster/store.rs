@@ -17,12 +17,13 @@ use crate::workload::output::{LostOutput, Process};
 /// The lost files that one answer or request names.
 pub const LOST_FILES_MAX: usize = 1_000;
 pub const CHUNK_BYTES_MAX: usize = 2 << 20;
-/// The content of the files of one folder.
+/// Total size of the files in `--dir`.
 pub const DIR_BYTES_MAX: u64 = 512 << 20;
-/// Its files, folders and links.
+/// Files, folders and links in `--dir`.
 pub const DIR_ENTRIES_MAX: usize = 100_000;
-/// Its stream, which also has their names and headers.
+/// Tar stream of `--dir`, which also has the names and headers.
 pub const DIR_STREAM_BYTES_MAX: u64 = 768 << 20;
+/// Chunks of the tar stream of `--dir`.
 pub const DIR_CHUNKS_MAX: usize = 4_096;
 /// An agent unpacks this part of a folder into the scratch directory, which no client can read.
 pub const PRIVATE_PART: &str = ".slotkeeper-private";
@@ -342,6 +343,8 @@ pub struct Pack {
 pub struct ProcessRecord {
     pub stdout: StoredLog,
     pub stderr: StoredLog,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub setup: Option<StoredLog>,
     /// By their paths in the working directory.
     pub files: BTreeMap<String, StoredResult>,
     /// Whether matching files are missing.

@@ -58,7 +58,7 @@ pub fn convert(
         signal: request.signal,
         image: request.image,
         use_entrypoint: request.use_entrypoint,
-        work_files: WorkFiles { dir, results, required, chdir, stdout, stderr, stdin: false },
+        work_files: WorkFiles { dir, results, required, chdir, stdout, stderr, stdin: request.stdin },
         table: table.map(|(table, _)| table),
         input_sources: sources,
         has_partial_inputs,
@@ -66,6 +66,7 @@ pub fn convert(
         migrate: request.migrate,
         port: request.port,
         health: request.health,
+        setup: request.setup,
         ..Terms::default()
     };
     let work = terms.checked("")?;

@@ -250,6 +250,7 @@ pub fn allocation(
             table: None,
             port: None,
             health: None,
+            setup: request.setup,
             input_sources: Vec::new(),
             has_partial_inputs: false,
             secrets,

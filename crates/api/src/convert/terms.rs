@@ -13,10 +13,12 @@ use crate::workload::launch::{Launch, OnDisconnect};
 use crate::workload::launch_terms::RESERVED_PREFIX;
 use crate::workload::secrets::StoredSecrets;
 use crate::workload::services::{HealthCheck, Port};
+use crate::workload::setup::Setup;
 use crate::workload::stop::StopSignal;
 use crate::workload::tables::StoredTable;
 use crate::workload::work_files::WorkFiles;
 
+/// A job's `stop_grace`.
 const STOP_GRACE_MAX_MS: u64 = 86_400_000;
 
 /// The members that requests and requirements share.
@@ -41,6 +43,7 @@ pub(super) struct Terms {
     pub(super) secrets: StoredSecrets,
     pub(super) port: Option<Port>,
     pub(super) health: Option<HealthCheck>,
+    pub(super) setup: Option<Setup>,
 }
 
 impl Terms {
@@ -124,12 +127,22 @@ impl Terms {
         Ok(())
     }
 
+    fn add_setup_variable(&mut self) -> Result<(), InvalidField> {
+        let Some(setup) = &self.setup else { return Ok(()) };
+        setup.check().map_err(|problem| InvalidField::new("setup", problem.to_string()))?;
+
+        let no_process = || InvalidField::new("setup", "only a launched process has a set-up");
+        self.launch.as_mut().ok_or_else(no_process)?.terms_mut().set_setup(setup);
+        Ok(())
+    }
+
     /// `within` is the path of their object.
     pub(super) fn checked(mut self, within: &str) -> Result<Option<Arc<WorkSpec>>, InvalidField> {
         self.add_stop_variables()?;
         self.add_image_variable(within)?;
         self.add_files_variable(within)?;
         self.add_input_variables()?;
+        self.add_setup_variable()?;
         let launch = self.launch.map(|launch| checked_launch(within, launch)).transpose()?;
         // A requirement is granted again when its allocation ends, so a shorter time would fill the log.
         if self.max_duration.is_some_and(|duration| duration.ms < 100) {

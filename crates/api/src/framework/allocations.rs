@@ -119,6 +119,7 @@ pub struct SlotRequest {
     use image,
     use use_entrypoint,
     use env_files,
+    use setup,
     /// Whether each process reads its standard input from `PUT /v1/jobs/{job_id}/processes/{id}/stdin`.
     /// Otherwise that input is empty.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -211,6 +212,9 @@ pub struct Allocation {
     /// Equal for the launched work that may share a Unix user. Only its TaskManager gets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner_key: Option<String>,
+    /// Equal for the work with a set-up that was submitted together. Only its TaskManager gets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub submission_key: Option<String>,
     /// The input files of a service's replica. Only its TaskManager gets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files_id: Option<String>,
@@ -263,7 +267,7 @@ pub struct EndedAllocation {
 impl EndedAllocation {
     /// Whether its work did not start, or its process exited with an error.
     pub fn has_failed(&self) -> bool {
-        matches!(self.reason.as_str(), "start_failed" | "slot_stuck" | "unhealthy")
+        matches!(self.reason.as_str(), "start_failed" | "setup_failed" | "slot_stuck" | "unhealthy")
     }
 }
 

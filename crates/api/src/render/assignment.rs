@@ -23,6 +23,7 @@ pub(crate) struct AssignmentDetails {
     notice: Option<StopNotice>,
     run_at: Option<Arc<str>>,
     endpoint: Option<Endpoint>,
+    submission_key: Option<String>,
 }
 
 impl AssignmentDetails {
@@ -36,6 +37,7 @@ impl AssignmentDetails {
             notice: notice(state, grant),
             run_at: run_at(state, grant),
             endpoint: endpoint(state, grant),
+            submission_key: submission_key(state, grant),
         }
     }
 
@@ -44,6 +46,7 @@ impl AssignmentDetails {
         let files = grant.work.as_ref().and_then(|work| work.files).filter(|_| grant.task.is_none());
         allocation.files_id = files.map(|id| hex::encode(id.0));
         allocation.endpoint = self.endpoint.clone().map(Box::new);
+        allocation.submission_key.clone_from(&self.submission_key);
         allocation.owner_key = self.owner.as_ref().map(|(queue, owner)| match owner {
             Some(Owner { name, is_user: true }) => format!("user {name}"),
             // Tokens of different queues can have the same name.
@@ -89,6 +92,18 @@ fn unix_user(state: &State, grant: &Grant) -> Option<Name> {
 fn endpoint(state: &State, grant: &Grant) -> Option<Endpoint> {
     grant.requirement.as_ref().filter(|_| grant.task.is_none())?;
     super::replicas::endpoint(grant.id, state.allocations().get(&grant.id)?)
+}
+
+/// Tells a job from an earlier one with its id, and each version of a service and each `run` from the others.
+fn submission_key(state: &State, grant: &Grant) -> Option<String> {
+    grant.work.as_ref()?.launch.as_ref().filter(|launch| launch.has_setup())?;
+    let allocation = state.allocations().get(&grant.id)?;
+    let number = match &allocation.replica {
+        Some(replica) => replica.version,
+        None if allocation.requirement.is_some() => 0,
+        None => allocation.granted_in.0,
+    };
+    Some(format!("{}-{number}", state.jobs().get(&grant.job)?.created_at.0))
 }
 
 fn run_at(state: &State, grant: &Grant) -> Option<Arc<str>> {

@@ -38,6 +38,7 @@ pub fn ended(own: &JobAttempts, record: &AttemptRecord) -> Option<Attempt> {
         granted: own.sizes.get(&record.size).map(size),
         left_processes: record.left_processes,
         pulling: false,
+        setting_up: false,
         termination_message: own.messages.get(&record.allocation).map(ToString::to_string),
     })
 }
@@ -62,6 +63,7 @@ pub(super) fn running(state: &State, id: AllocationId) -> Option<Attempt> {
         granted: Some(size(&AttemptSize::from_profile(&allocation.profile, allocation.work.as_deref()))),
         left_processes: false,
         pulling: allocation.is_pulling(),
+        setting_up: allocation.is_setting_up(),
         termination_message: None,
     })
 }
@@ -108,8 +110,7 @@ pub(super) fn size(size: &AttemptSize) -> TaskSize {
 /// Takes some milliseconds for the largest batch.
 pub fn usage(own: &JobAttempts) -> BatchUsage {
     let has_run_to_its_end = |record: &&AttemptRecord| {
-        record.outcome != slotkeeper_state::AttemptOutcome::Interrupted
-            && record.cause != AttemptCause::StartFailed
+        record.outcome != slotkeeper_state::AttemptOutcome::Interrupted && !record.cause.is_failed_start()
     };
     let mut newest: Vec<_> = own.records.values().rev().filter(has_run_to_its_end).collect();
     // The sort is stable, and quick because tasks end nearly in order.

@@ -70,6 +70,7 @@ pub fn allocation(grant: &Grant) -> Allocation {
         draining: false,
         drain_deadline: None,
         owner_key: None,
+        submission_key: None,
         files_id: None,
         endpoint: None,
     }

@@ -53,6 +53,9 @@ pub struct Attempt {
     /// Whether it still waits for its image. Its time limit has not started then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pulling: bool,
+    /// Whether it waits for the environment of its `setup`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub setting_up: bool,
     /// What its process has left for this record, such as the steps of a Slurm job. Empty if the cluster had
     /// no room for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

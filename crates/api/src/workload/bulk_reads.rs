@@ -49,6 +49,9 @@ pub struct ProcessRead {
     /// For `logs`: standard error instead of standard output.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stderr: bool,
+    /// For `logs`: the output of the set-up instead.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub setup: bool,
     /// For `logs` and `content`: the first byte.
     #[serde(default, skip_serializing_if = "is_default")]
     pub offset: u64,
@@ -73,6 +76,7 @@ impl ProcessRead {
             task_manager_id,
             part,
             stderr: false,
+            setup: false,
             offset: 0,
             tail: None,
             path: String::new(),

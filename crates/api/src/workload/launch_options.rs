@@ -99,6 +99,12 @@ macro_rules! with_launch_options {
         pub image: Option<String>,
         $($rest)*
     }};
+    (@$read:tt use setup, $($rest:tt)*) => { with_launch_options! { @$read
+        /// Builds the environment of the processes, once on each machine.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub setup: Option<crate::workload::setup::Setup>,
+        $($rest)*
+    }};
     (@$read:tt use use_entrypoint, $($rest:tt)*) => { with_launch_options! { @$read
         /// Whether the command goes to the image's `ENTRYPOINT`, as in Docker.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -9,6 +9,7 @@ use slotkeeper_state::InputSource;
 use super::launch::Launch;
 use super::secrets::{StoredSecret, StoredSecrets};
 use super::services::{HealthCheck, Port};
+use super::setup::Setup;
 use super::stop::StopSignal;
 use super::tables::StoredTable;
 use super::work_files::WorkFiles;
@@ -30,13 +31,14 @@ const PARTIAL_INPUTS: &str = slotkeeper_state::Launch::PARTIAL_INPUTS;
 const SECRET_PREFIX: &str = slotkeeper_state::Launch::SECRET_PREFIX;
 const PORT: &str = slotkeeper_state::Launch::PORT;
 const HEALTH: &str = slotkeeper_state::Launch::HEALTH;
+const SETUP: &str = slotkeeper_state::Launch::SETUP;
 pub const MISSING_INPUT: &str = slotkeeper_state::Launch::MISSING_INPUT;
 const STOP_GRACE: &str = slotkeeper_state::Launch::STOP_GRACE_MS;
 const STOP_SIGNAL: &str = "SLOTKEEPER_STOP_SIGNAL";
 const WANTS_TOKEN: &str = "SLOTKEEPER_WANTS_TOKEN";
 const ON_FIRST_USE: &str = "on-first-use";
 /// The terms that the launched process does not get.
-const RESERVED: [&str; 12] = [
+const RESERVED: [&str; 13] = [
     FILES,
     IMAGE,
     USER,
@@ -49,6 +51,7 @@ const RESERVED: [&str; 12] = [
     PARTIAL_INPUTS,
     PORT,
     HEALTH,
+    SETUP,
 ];
 
 type Variables = BTreeMap<String, String>;
@@ -115,6 +118,10 @@ impl<'a> LaunchTerms<&'a Variables> {
 
     pub fn health_check(&self) -> Option<HealthCheck> {
         serde_json::from_str(self.0.get(HEALTH)?).ok()
+    }
+
+    pub fn setup(&self) -> Option<Setup> {
+        serde_json::from_str(self.0.get(SETUP)?).ok()
     }
 
     pub fn has_secrets(&self) -> bool {
@@ -243,6 +250,10 @@ impl LaunchTerms<&mut Variables> {
         });
         self.0.extend(number.map(|number| (PORT.to_owned(), number.to_string())));
         self.0.extend(check.map(|check| (HEALTH.to_owned(), serde_json::json!(check).to_string())));
+    }
+
+    pub(crate) fn set_setup(self, setup: &Setup) {
+        self.0.insert(SETUP.to_owned(), serde_json::json!(setup).to_string());
     }
 
     pub(crate) fn allow_partial_inputs(self) {

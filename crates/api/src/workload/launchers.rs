@@ -76,6 +76,8 @@ impl Launch {
                 .to_owned()
         } else if !rule.takes_paths && files.has_paths() {
             "only one with `any_command` or `sh -c` takes `chdir`, `stdout` and `stderr`".to_owned()
+        } else if !rule.takes_paths && terms.setup().is_some() {
+            "only one with `any_command` or `sh -c` takes a `setup`".to_owned()
         } else {
             return None;
         };

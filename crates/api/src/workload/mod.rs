@@ -21,6 +21,7 @@ pub mod relay;
 pub mod schedules;
 pub mod secrets;
 pub mod services;
+pub mod setup;
 pub mod stop;
 pub mod streams;
 pub mod submission;

@@ -36,6 +36,9 @@ pub enum Topic {
     Log {
         id: AllocationId,
         stderr: bool,
+        /// The output of the set-up, in place of either stream.
+        #[serde(default)]
+        setup: bool,
         offset: u64,
         tail: Option<u64>,
         wait_ms: u64,
@@ -50,6 +53,8 @@ pub enum Topic {
         path: String,
         offset: u64,
         version: Option<u64>,
+        #[serde(default)]
+        wait_ms: u64,
     },
     /// `Files` or `Content` for a caller who may read only the declared results. It is a topic of its own, so
     /// that an agent which does not know that rule refuses it.
@@ -102,7 +107,7 @@ pub enum ProcessFilter {
 impl Question {
     pub fn wait(&self) -> Duration {
         match self.topic {
-            Topic::Log { wait_ms, .. } => Duration::from_millis(wait_ms),
+            Topic::Log { wait_ms, .. } | Topic::Content { wait_ms, .. } => Duration::from_millis(wait_ms),
             _ => Duration::ZERO,
         }
     }

@@ -12,6 +12,7 @@ use super::output::PATH_BYTES_MAX;
 use crate::cluster::store::ContentId;
 use crate::ids::QueueName;
 
+/// Patterns of `--result`.
 pub const RESULT_PATTERNS_MAX: usize = 64;
 
 /// The folder, results and paths of launched work. A launch carries it as JSON.
@@ -97,7 +98,7 @@ pub fn normalized(path: &str) -> String {
     path.split('/').filter(|part| !matches!(*part, "" | ".")).collect::<Vec<_>>().join("/")
 }
 
-fn is_inside(path: &str) -> bool {
+pub(super) fn is_inside(path: &str) -> bool {
     Path::new(path).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
 }
 

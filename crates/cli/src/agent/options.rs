@@ -150,7 +150,7 @@ pub(crate) struct AgentVerb {
     /// [default: 5 % of the disk, at most 1GiB]
     #[arg(long, env = "SLOTKEEPER_MIN_FREE_DISK", value_name = "SIZE", value_parser = MemorySize::parse)]
     pub(crate) min_free_disk: Option<MemorySize>,
-    /// How much disk space the unpacked images may take together [default: 50GiB]
+    /// How much disk space the unpacked images and the environments of set-ups may take together [default: 50GiB]
     #[arg(long, env = "SLOTKEEPER_IMAGE_CACHE_SIZE", value_name = "SIZE", value_parser = MemorySize::parse)]
     pub(crate) image_cache_size: Option<MemorySize>,
     /// crun or runc, as a name or a path [default: the first of the two that works]

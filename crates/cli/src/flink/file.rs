@@ -1,20 +1,22 @@
 //! The file that `flink apply` reads, checked and turned into the options of `flink up` and a policy.
 
+mod keys;
+
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
-use slotkeeper_api::ids::{Name, QueueName};
-use slotkeeper_api::units::{CpuCores, DurationText, MemorySize};
+use slotkeeper_api::units::{DurationText, MemorySize};
 use slotkeeper_api::workload::images::ImageName;
 
+use self::keys::{ClaimMode, File, Scaling};
 use super::artifact::{Artifact, Kind};
 use super::cluster::ClusterName;
 use super::options::{self, Up};
 use super::placement::Placement;
 use super::private_files::PrivateFiles;
-use super::specification::{Autoscale, Commit, Format, Mode, Policy, Upgrade, option_of};
+use super::specification::{Autoscale, Mode, Policy, option_of};
 use super::tree::{BadOption, Tree};
 use crate::failure::Failure;
 use crate::values::document;
@@ -42,169 +44,6 @@ const RESERVED: [(&str, &str); 13] = [
     ("slotkeeper.managed", "nothing"),
     ("slotkeeper.spare", "nothing"),
 ];
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct File {
-    /// The application's name: 1 to 64 letters, digits, `_` and `-`. Required.
-    name: String,
-    /// The program, as a jar. One of `jar`, `python` and `sql` is required.
-    jar: Option<String>,
-    /// The program, as a Python file.
-    python: Option<String>,
-    /// Additional [Python files and folders](../flink/runtime.md#pyflink).
-    python_files: Option<Vec<String>>,
-    /// The program, as a file of SQL statements.
-    sql: Option<String>,
-    /// The main class. The default is in the jar's manifest.
-    class: Option<String>,
-    /// The program's arguments.
-    args: Option<Vec<String>>,
-    /// Additional jars, such as connectors.
-    jars: Option<Vec<String>>,
-    /// [Private files](../flink/production.md#files-and-secrets) for all processes.
-    files: Option<Vec<String>>,
-    /// Private variables, each with the file that has its value.
-    #[serde(default, deserialize_with = "texts")]
-    env_files: BTreeMap<String, String>,
-    /// [An image with Flink](../flink/production.md#images), in place of the agents' installation.
-    image: Option<String>,
-    /// The directory that all machines share, as a path or URI. The default is from the agents' Flink.
-    storage_dir: Option<String>,
-    /// The job's parallelism, up to 32,768. The default is from the agents' Flink.
-    parallelism: Option<u32>,
-    /// How a new version gets its state: `last_state` (the default), `savepoint` or `stateless`.
-    upgrade: Option<Upgrade>,
-    /// When a new version first commits: `when_safe` (the default) or `early`.
-    commit: Option<Commit>,
-    /// The savepoint to start from while the application has no state, in every `upgrade` mode.
-    from_savepoint: Option<String>,
-    /// `no_claim`, `claim` or `legacy`. The default [depends on the
-    /// state](../flink/applications.md#claim-modes).
-    claim_mode: Option<ClaimMode>,
-    /// The maximum age of the checkpoint from which a running job is upgraded.
-    checkpoint_max_age: Option<DurationText>,
-    /// How long earlier state is kept. The default is 24 h.
-    keep_state_for: Option<DurationText>,
-    /// `true` suspends the application, and `false` resumes it. Without the key, that stays unchanged.
-    suspended: Option<bool>,
-    /// When the job is restarted.
-    restart: Option<Restart>,
-    /// `[fail]` sends a notification for each failure and automatic rollback.
-    notify: Option<Vec<Event>>,
-    /// How long a new version must run without a restart, both before and after its first checkpoint is
-    /// requested. The default is 10 s.
-    stable_after: Option<DurationText>,
-    /// The timeout for each step of a start: the JVMs, the tasks, and the first two checkpoints. The default
-    /// is 10 min.
-    start_timeout: Option<DurationText>,
-    /// The automatic savepoints.
-    savepoints: Option<Savepoints>,
-    /// Switches the [autoscaler](../flink/autoscaler.md) on.
-    autoscale: Option<Scaling>,
-    /// Flink options, with flat or nested keys. By default, the job takes a checkpoint once a minute.
-    #[serde(default)]
-    config: Tree,
-    /// Environment variables of all processes.
-    #[serde(default, deserialize_with = "texts")]
-    env: BTreeMap<String, String>,
-    /// The number of JobManagers: 1 (the default), or 2 for a standby.
-    jobmanagers: Option<u32>,
-    /// The memory of each JobManager. The default is 1600 MiB.
-    jobmanager_memory: Option<MemorySize>,
-    /// The cores of each JobManager. The default is 1.
-    jobmanager_cpu: Option<CpuCores>,
-    /// The memory of each TaskManager. The default is from the agents' Flink.
-    taskmanager_memory: Option<MemorySize>,
-    /// The slots of each TaskManager, which gets one core for each. The default is from the agents' Flink.
-    slots: Option<u32>,
-    /// Up to 64 TaskManagers in addition to those that the job needs.
-    spare_taskmanagers: Option<u32>,
-    /// [Which machines the processes run on](../flink/production.md#placement).
-    placement: Option<Placement>,
-    /// The queue, which cannot be changed later. The default is a tenant's first queue, or else `default`.
-    queue: Option<QueueName>,
-    /// The launcher of the processes. The default is `flink`, or else the queue's only `flink-*`.
-    launcher: Option<Name>,
-    /// The priority of the TaskManagers. The default is 0.
-    priority: Option<i32>,
-    /// A full version, such as `2.4.0`. The default is the only version that the agents offer.
-    flink_version: Option<String>,
-    /// How long the processes keep running while no server answers. The default is 10 min.
-    keep_for: Option<DurationText>,
-    /// Whether Flink's ports require the cluster's key. The default is `true` on a cluster with tokens.
-    tls: Option<bool>,
-}
-
-#[derive(Clone, Copy, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Savepoints {
-    /// The interval of periodic savepoints. By default there are none.
-    every: Option<DurationText>,
-    /// How many automatic savepoints are kept, up to 1,000. The default is 10.
-    keep: Option<u32>,
-    /// `canonical` (the default) or `native`.
-    format: Option<Format>,
-}
-
-/// An application has only this event to report.
-#[derive(Clone, Copy, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Event {
-    Fail,
-}
-
-#[derive(Clone, Copy, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum ClaimMode {
-    #[serde(alias = "NO_CLAIM", alias = "no-claim")]
-    NoClaim,
-    #[serde(alias = "CLAIM")]
-    Claim,
-    #[serde(alias = "LEGACY")]
-    Legacy,
-}
-
-impl ClaimMode {
-    /// `no_claim` is part of the policy, so that naming it restarts nothing.
-    fn option(self) -> Option<&'static str> {
-        match self {
-            Self::NoClaim => None,
-            Self::Claim => Some("claim"),
-            Self::Legacy => Some("legacy"),
-        }
-    }
-}
-
-#[derive(Clone, Copy, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Restart {
-    /// Whether a failed job is restarted. The default is `true`, but `false` for a batch application.
-    failed: Option<bool>,
-    /// How long a job may go without a checkpoint before it is restarted. The default is no limit.
-    stalled_after: Option<DurationText>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Scaling {
-    /// `advise` only records decisions, and `on` applies them. Required.
-    mode: Mode,
-    /// The lowest parallelism of each vertex. The default is 1.
-    min: Option<u32>,
-    /// The highest parallelism of each vertex. The default is 200.
-    max: Option<u32>,
-    /// The fraction of the time for which a vertex's busiest subtask should be busy. The default is 0.7.
-    utilization: Option<f64>,
-    /// How long the load must be high before the job scales out. The default is 5 min.
-    window: Option<DurationText>,
-    /// How long the load must be low before the job scales in, at least one `window`. The default is 30 min.
-    scale_down_after: Option<DurationText>,
-    /// The time within which the job should clear a backlog. The default is 10 min.
-    catch_up: Option<DurationText>,
-    /// Vertices that keep the parallelism that the program gives them.
-    exclude: Option<Vec<String>>,
-}
 
 /// A key whose last entry was commented out has the value null.
 pub(super) fn texts<'de, D: serde::Deserializer<'de>>(

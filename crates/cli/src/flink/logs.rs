@@ -48,6 +48,7 @@ pub(super) async fn run(verb: &Logs, context: &Context) -> Result<(), Failure> {
             subject,
             task: None,
             stderr,
+            setup: false,
             attempt: None,
             all_streams,
             tail,

@@ -8,6 +8,7 @@ use slotkeeper_api::units::DurationText;
 use slotkeeper_api::workload::images::ImageName;
 use slotkeeper_api::workload::launch::{Launch, OnDisconnect};
 use slotkeeper_api::workload::launch_terms::LaunchTerms;
+use slotkeeper_api::workload::setup::Setup;
 use slotkeeper_api::workload::stop::StopSignal;
 
 use crate::capacity::devices;
@@ -61,6 +62,41 @@ pub(crate) struct StopOptions {
     /// for example `USR1@90s`
     #[arg(long, value_name = "SIGNAL@DURATION", value_parser = StopSignal::parse)]
     pub(crate) signal: Option<StopSignal>,
+}
+
+/// The environment that the processes of `submit` and `run` need.
+#[derive(Debug, Clone, clap::Args)]
+#[command(next_help_heading = "Process")]
+pub(crate) struct SetupOptions {
+    /// Shell command that fills $SLOTKEEPER_SETUP_DIR once on each machine; its `bin` is then first on PATH
+    #[arg(long, value_name = "COMMAND")]
+    setup: Option<String>,
+    /// Run the set-up again when this file or folder of the job changes; may be repeated [default: those that
+    /// the command names, requirements.txt, pyproject.toml and uv.lock]
+    #[arg(long, value_name = "FILE")]
+    setup_key: Vec<String>,
+    /// Run the set-up again, even on machines that have its result
+    #[arg(long)]
+    setup_fresh: bool,
+}
+
+impl SetupOptions {
+    /// `setup` is that of a batch file, if any.
+    pub(crate) fn add_to(&self, setup: &mut Option<Setup>) -> Result<(), Failure> {
+        if let Some(command) = &self.setup {
+            setup.get_or_insert_default().run.clone_from(command);
+        }
+
+        match setup {
+            Some(setup) => {
+                setup.key.extend_from_slice(&self.setup_key);
+                setup.fresh |= self.setup_fresh;
+                Ok(())
+            }
+            None if self.setup_key.is_empty() && !self.setup_fresh => Ok(()),
+            None => Err(Failure::usage("`--setup-key` and `--setup-fresh` need `--setup COMMAND`")),
+        }
+    }
 }
 
 impl LaunchOptions {

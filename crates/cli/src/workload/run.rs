@@ -24,7 +24,7 @@ use slotkeeper_client::{Client, ClientError};
 use slotkeeper_server::signals::StopSignals;
 
 use super::job_options::{Command, JobOptions, LAUNCHER_HELP, command_launcher};
-use super::launch_options::{LaunchOptions, StopOptions};
+use super::launch_options::{LaunchOptions, SetupOptions, StopOptions};
 use super::logs::Followed;
 use super::new_job::{NewJob, submit_directly};
 use super::{job_lease, stdin};
@@ -72,6 +72,8 @@ pub(crate) struct Run {
     #[command(flatten)]
     process: LaunchOptions,
     #[command(flatten)]
+    setup: SetupOptions,
+    #[command(flatten)]
     stop: StopOptions,
     #[command(flatten)]
     rules: Rules,
@@ -99,6 +101,7 @@ async fn request(run: &Run, context: &Context) -> Result<(SlotRequest, Vec<Input
     request.devices = run.process.devices()?;
     request.stop_grace = run.stop.stop_grace;
     request.signal = run.stop.signal.clone();
+    run.setup.add_to(&mut request.setup)?;
 
     let has_upload = run.options.dir.is_some() || !run.options.env_files.is_empty();
     let uploads_for = if has_upload { run.job.as_ref() } else { None };

@@ -77,10 +77,10 @@ impl BulkReader {
 
     async fn read_alone(&self, job_id: &str, read: &ProcessRead) -> Result<Found, ClientError> {
         let reader = self.client.process(job_id, read.allocation_id, &read.task_manager_id);
-        let ProcessRead { stderr, offset, tail, version, .. } = *read;
+        let ProcessRead { stderr, setup, offset, tail, version, .. } = *read;
         let answer = match read.part {
             ProcessPart::Logs => reader
-                .log(LogQuery { stderr, offset, tail, wait: Duration::ZERO })
+                .log(LogQuery { stderr, setup, offset, tail, wait: Duration::ZERO })
                 .await
                 .map(ReadAnswer::Logs),
             ProcessPart::Files => {

@@ -21,6 +21,8 @@ use crate::transport::transfer::{SILENCE_MAX, SMALL_BODY_BYTES_MAX};
 pub struct LogQuery {
     /// Standard error instead of standard output.
     pub stderr: bool,
+    /// The output of the set-up instead.
+    pub setup: bool,
     /// The `next_offset` of the previous piece.
     pub offset: u64,
     /// Starts at most this many lines before the end.
@@ -60,6 +62,7 @@ impl ProcessReader {
     /// A piece of the output.
     pub async fn log(&self, query: LogQuery) -> Result<LogPiece, ClientError> {
         let target = self.target("logs")?.query_if("stderr", query.stderr.then_some("true"));
+        let target = target.query_if("setup", query.setup.then_some("true"));
         let target =
             target.query("offset", &query.offset.to_string()).query_if("tail", text(query.tail).as_deref());
         self.client

@@ -135,6 +135,10 @@ fn rule_of_work(owner: &str, member: &str) -> Option<Rule> {
             Rule::Bounded(r"^[^\x00-\x1f\x7f-\x9f]+$".to_owned(), output::PATH_BYTES_MAX)
         }
         "path" | "cursor" if owner == "ProcessRead" => Rule::Text(output::PATH_BYTES_MAX),
+        "run" if owner == "Setup" => Rule::Bounded(r"^[^\x00]+$".to_owned(), limits::LAUNCH_BYTES_MAX),
+        "key" if owner == "Setup" => {
+            Rule::Bounded(r"^[^\x00-\x1f\x7f-\x9f]+$".to_owned(), output::PATH_BYTES_MAX)
+        }
         "image" | "digest" => Rule::Text(images::IMAGE_BYTES_MAX),
         "detail" if owner == "PullReport" => Rule::Text(images::PULL_DETAIL_BYTES_MAX),
         "start_within" | "timeout" if owner == "HealthCheck" => Rule::Duration,

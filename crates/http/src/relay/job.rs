@@ -77,6 +77,9 @@ impl<'a> JobWork<'a> {
             (Some((_, id, held)), None) if held.phase == AllocationPhase::Active => {
                 return Ok((*id, held.task_manager.clone()));
             }
+            (Some((_, _, held)), None) if held.is_setting_up() => {
+                return not_yet("still waits for its set-up");
+            }
             (Some((_, _, held)), None) if held.is_pulling() => return not_yet("still waits for its image"),
             (Some(_), None) => return not_yet("is still starting"),
             (Some((first, ..)), Some(_)) => {

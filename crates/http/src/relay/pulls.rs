@@ -18,7 +18,7 @@ struct Table {
 }
 
 fn pulling(state: &State, id: AllocationId) -> Option<&Allocation> {
-    state.allocations().get(&id).map(|held| &**held).filter(|held| held.is_pulling())
+    state.allocations().get(&id).map(|held| &**held).filter(|held| held.is_pulling() || held.is_setting_up())
 }
 
 impl Pulls {
@@ -39,8 +39,8 @@ impl Pulls {
         self.table().reports.get(&id)?.detail.clone()
     }
 
-    /// Whether another rank of the gang of `id` lacks the image. A rank that started alone would use up its
-    /// time limit, and its framework would give up on the others.
+    /// Whether another rank of the gang of `id` lacks its image or its environment. A rank that started
+    /// alone would use up its time limit, and its framework would give up on the others.
     pub(crate) fn waits_for_gang(&self, state: &State, id: AllocationId) -> bool {
         let master_of = |held: &Allocation| held.task.as_ref()?.master.clone();
         let Some(own) = pulling(state, id) else { return false };

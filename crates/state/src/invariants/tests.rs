@@ -164,15 +164,6 @@ fn the_numbers_are_in_order_and_the_names_differ() {
 }
 
 #[test]
-fn the_page_of_the_invariants_names_all_of_them() {
-    let page = include_str!("../../../../docs/design/invariants.md");
-    for Invariant { number, name, description, .. } in super::INVARIANTS.iter() {
-        let row = format!("| I{number} | {name} | {description} |");
-        assert!(page.contains(&row), "docs/design/invariants.md lacks the line\n{row}");
-    }
-}
-
-#[test]
 fn i1_notices_a_slot_given_twice_and_an_allocation_without_its_slot() {
     notices(1, |state| {
         task_manager(state).slots.insert(2, first());

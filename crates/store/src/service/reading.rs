@@ -134,6 +134,10 @@ impl OpenStore {
 
         let record = reader.record().await?;
         Ok(Some(match topic {
+            Topic::Log { setup: true, offset, tail, .. } => {
+                let none = slotkeeper_api::cluster::store::StoredLog::default();
+                Finding::Log(reader.log(record.setup.as_ref().unwrap_or(&none), *offset, *tail).await?)
+            }
             Topic::Log { stderr, offset, tail, .. } => {
                 let logs = [&record.stdout, &record.stderr];
                 let mut piece = reader.log(logs[usize::from(*stderr)], *offset, *tail).await?;

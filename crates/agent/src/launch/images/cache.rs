@@ -1,10 +1,10 @@
-//! The files of images on one machine, within a budget.
+//! The files of images and of environments on one machine, within a budget.
 //!
 //! Each entry is a directory, and is whole once it has its record. A start and a running container hold a
 //! shared lock on it, so it stays while they need it, also across a restart of the agent. The entries that
 //! were used longest ago go first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -27,7 +27,7 @@ const RECORD: &str = "record";
 /// Exists once the entry would outlast a power failure.
 const SYNCED: &str = "synced";
 
-pub(super) struct Cache {
+pub(in crate::launch) struct Cache {
     dir: PathBuf,
     budget_bytes: u64,
     boot_id: Option<String>,
@@ -50,23 +50,23 @@ struct Record {
 }
 
 /// A whole entry. It stays while this lives.
-pub(super) struct Entry {
-    pub(super) path: PathBuf,
+pub(in crate::launch) struct Entry {
+    pub(in crate::launch) path: PathBuf,
     /// Of a layer.
-    pub(super) hides_lower: bool,
+    pub(in crate::launch) hides_lower: bool,
     _lock: File,
 }
 
 /// An entry that is being made. Dropping it removes its files.
-pub(super) struct Draft {
+pub(in crate::launch) struct Draft {
     cache: Arc<Cache>,
-    pub(super) path: PathBuf,
+    pub(in crate::launch) path: PathBuf,
     bytes: u64,
     is_kept: bool,
     _turn: OwnedMutexGuard<()>,
 }
 
-pub(super) enum Found {
+pub(in crate::launch) enum Found {
     Entry(Entry),
     /// The caller must make it. Others wait for that.
     Missing(Draft),
@@ -79,9 +79,15 @@ fn remove(path: &Path) -> io::Result<()> {
     remove_tree(path)
 }
 
+/// Returns whether the entry is gone.
+fn remove_unlocked(path: &Path) -> bool {
+    let lock = File::open(path).ok().filter(|lock| lock.try_lock().is_ok());
+    lock.is_some() && remove(path).is_ok()
+}
+
 impl Cache {
     /// Removes what an earlier agent has left unfinished. Blocks.
-    pub(super) fn open(dir: PathBuf, budget_bytes: u64) -> Self {
+    pub(in crate::launch) fn open(dir: PathBuf, budget_bytes: u64) -> Self {
         let cache =
             Self { dir, budget_bytes, boot_id: boot_id(), used: Mutex::default(), makers: Mutex::default() };
         for path in cache.paths().filter(|path| cache.record(path).is_none()) {
@@ -95,13 +101,29 @@ impl Cache {
         fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|entry| entry.path())
     }
 
+    /// Of entries and drafts, in order. Blocks.
+    pub(in crate::launch) fn names_with(&self, prefix: &str) -> BTreeSet<String> {
+        let names = self.paths().filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()));
+        names.filter(|name| name.starts_with(prefix)).collect()
+    }
+
+    /// Blocks.
+    pub(in crate::launch) fn remove_if_unused(&self, path: &Path) {
+        let mut used = locked(&self.used);
+        if let Some(record) = self.record(path)
+            && remove_unlocked(path)
+        {
+            used.by_entries = used.by_entries.saturating_sub(record.bytes);
+        }
+    }
+
     fn record(&self, path: &Path) -> Option<Record> {
         let record: Record = serde_json::from_slice(&fs::read(path.join(RECORD)).ok()?).ok()?;
         (record.boot_id == self.boot_id || path.join(SYNCED).exists()).then_some(record)
     }
 
     /// `None` also while it is being removed.
-    pub(super) fn get(&self, name: &str) -> Option<Entry> {
+    pub(in crate::launch) fn get(&self, name: &str) -> Option<Entry> {
         let path = self.dir.join(name);
         let lock = File::open(&path).ok()?;
         lock.try_lock_shared().ok()?;
@@ -110,7 +132,7 @@ impl Cache {
         Some(Entry { path, hides_lower: record.hides_lower, _lock: lock })
     }
 
-    pub(super) async fn find(self: &Arc<Self>, name: String) -> io::Result<Found> {
+    pub(in crate::launch) async fn find(self: &Arc<Self>, name: String) -> io::Result<Found> {
         if let Some(entry) = self.get(&name) {
             return Ok(Found::Entry(entry));
         }
@@ -143,13 +165,13 @@ impl Cache {
         Ok(Found::Missing(Draft { cache: self, path, bytes: 0, is_kept: false, _turn: turn }))
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    pub(in crate::launch) fn bytes(&self) -> u64 {
         let used = locked(&self.used);
         used.by_entries + used.by_drafts
     }
 
     /// Removes unused entries until all have at most `bytes_max`. Blocks.
-    pub(super) fn shrink_to(&self, bytes_max: u64) {
+    pub(in crate::launch) fn shrink_to(&self, bytes_max: u64) {
         self.shrink(&mut locked(&self.used), bytes_max);
     }
 
@@ -164,8 +186,7 @@ impl Cache {
             if used.by_entries + used.by_drafts <= bytes_max {
                 return;
             }
-            let lock = File::open(&path).ok().filter(|lock| lock.try_lock().is_ok());
-            if lock.is_some() && remove(&path).is_ok() {
+            if remove_unlocked(&path) {
                 used.by_entries -= bytes;
             }
         }
@@ -174,7 +195,7 @@ impl Cache {
 
 impl Draft {
     /// Takes room only if nothing has to go for it. Returns whether it did.
-    pub(super) fn try_reserve(&mut self, bytes: u64) -> bool {
+    pub(in crate::launch) fn try_reserve(&mut self, bytes: u64) -> bool {
         let mut used = locked(&self.cache.used);
         let fits = (used.by_entries + used.by_drafts).saturating_add(bytes) <= self.cache.budget_bytes;
         if fits {
@@ -185,7 +206,7 @@ impl Draft {
     }
 
     /// Takes room, and removes unused entries for it. Blocks.
-    pub(super) fn reserve(&mut self, bytes: u64) -> io::Result<()> {
+    pub(in crate::launch) fn reserve(&mut self, bytes: u64) -> io::Result<()> {
         let budget = self.cache.budget_bytes;
         if self.try_reserve(bytes) {
             return Ok(());
@@ -195,13 +216,13 @@ impl Draft {
             self.cache.shrink_to(budget - bytes);
         }
         let problem = || {
-            format!("it does not fit into `image_cache_size` ({} MiB) beside the images in use", budget >> 20)
+            format!("it does not fit into `image_cache_size` ({} MiB) beside what is in use", budget >> 20)
         };
         self.try_reserve(bytes).then_some(()).ok_or_else(|| io::Error::other(problem()))
     }
 
     /// Makes the entry whole. Blocks.
-    pub(super) fn keep(mut self, hides_lower: bool) -> io::Result<Entry> {
+    pub(in crate::launch) fn keep(mut self, hides_lower: bool) -> io::Result<Entry> {
         let lock = File::open(&self.path)?;
         lock.lock_shared()?;
         let record = Record { bytes: self.bytes, boot_id: self.cache.boot_id.clone(), hides_lower };

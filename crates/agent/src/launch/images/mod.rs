@@ -4,7 +4,7 @@
 //! turns a blob into a layer. This file agrees with the cluster on the digest and on the start.
 
 mod access;
-mod cache;
+pub(super) mod cache;
 mod pull;
 mod registry;
 #[cfg(all(test, target_os = "linux"))]
@@ -44,7 +44,7 @@ const OUTAGE_MAX: Duration = Duration::from_secs(30 * 60);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(15);
 
 pub(super) struct Images {
-    cache: Arc<Cache>,
+    pub(super) cache: Arc<Cache>,
     /// By registry and repository. Making a client takes longer than starting a container.
     repositories: Mutex<BTreeMap<(String, Access), Repository>>,
     /// The bytes that have arrived of each layer that is being pulled, for all starts that wait for it.
@@ -94,7 +94,7 @@ impl Images {
 }
 
 impl Launches {
-    /// Pulls the image of `launch`, if it has one, and waits until the whole gang has it.
+    /// Pulls the image of `launch`, if it has one.
     pub(super) async fn image_of(
         &self,
         work: &Work,
@@ -108,6 +108,11 @@ impl Launches {
             image = self.pull(work, &pull) => image?,
             never = self.keep_reporting(work, &pull) => match never {},
         };
+        Ok(Some(image))
+    }
+
+    /// Waits until all ranks of a gang have their images and their environments.
+    pub(super) async fn wait_for_gang(&self, work: &Work) -> Result<(), String> {
         let ready = PullReport {
             is_ready: true,
             detail: Some("waiting for the other ranks".to_owned()),
@@ -118,7 +123,7 @@ impl Launches {
         while is_rank && self.report(work, &ready).await?.waits_for_gang {
             sleep(backoff.step()).await;
         }
-        Ok(Some(image))
+        Ok(())
     }
 
     fn prepare_pull(

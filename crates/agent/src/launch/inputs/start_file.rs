@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One such file. It may hold a secret, so `Debug` omits its content.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct StartFile {
     /// Relative to the allocation's directory, such as `work/train.py`.
     pub(crate) path: PathBuf,

@@ -1,6 +1,6 @@
 //! The system calls for containers, overlays and terminals that only Linux has.
 
-use std::ffi::CString;
+use std::ffi::{CStr, CString};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
@@ -120,6 +120,23 @@ pub(super) fn mount_overlay(lower: &Path, upper: &Path, state: &Path) -> io::Res
     // SAFETY: the strings live during the call.
     let status = unsafe { libc::mount(kind, target.as_ptr(), kind, flags, options.as_ptr().cast()) };
     if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Gives this process a mount namespace in which `dir` is read-only. Only makes system calls.
+pub(super) fn make_read_only(dir: &CStr) -> io::Result<()> {
+    let mount = |path: &CStr, flags| {
+        // SAFETY: the string lives during the call.
+        let status =
+            unsafe { libc::mount(path.as_ptr(), path.as_ptr(), std::ptr::null(), flags, std::ptr::null()) };
+        if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    };
+
+    // SAFETY: this flag does not concern the table of open files.
+    unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNS) }?;
+    // The machine's later mounts still arrive, as those of an automounter must.
+    mount(c"/", libc::MS_REC | libc::MS_SLAVE)?;
+    mount(dir, libc::MS_BIND)?;
+    mount(dir, libc::MS_BIND | libc::MS_REMOUNT | libc::MS_RDONLY | libc::MS_NOSUID | libc::MS_NODEV)
 }
 
 /// A directory without a mount is no error.

@@ -65,6 +65,10 @@ pub(super) fn mount_overlay(_: &Path, _: &Path, _: &Path) -> io::Result<()> {
     unsupported()
 }
 
+pub(super) fn make_read_only(_: &std::ffi::CStr) -> io::Result<()> {
+    unsupported()
+}
+
 pub(super) fn unmount(_: &Path) -> io::Result<()> {
     unsupported()
 }

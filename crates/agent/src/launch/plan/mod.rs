@@ -26,25 +26,23 @@ use super::container::{ContainerPlan, Mount, cdi};
 use super::gpus::{VISIBLE_GPUS, gpus_of};
 use super::images::Image;
 use super::process::protocol::{JobPaths, Plan};
+use super::start::Materials;
 use super::{Launcher, Launches, Resolved};
 use crate::work::{GPU, Work};
 
-/// A task's output is data, so its rotated files hold 1 GiB.
+/// Size of each file of a task's output. The output is data, so its files hold 1 GiB.
 const TASK_OUTPUT_FILE_BYTES: u64 = 256 << 20;
+/// Full files that are kept of each stream of a task's output.
 const TASK_OUTPUT_FILES_KEPT: usize = 4;
 /// Variables of a launcher that name files of the machine, which its containers therefore see.
 const FILE_VARIABLES: [&str; 2] = ["SLOTKEEPER_TLS_CA", "SLOTKEEPER_TOKEN_FILE"];
 
 impl Launches {
     /// Checks the launch against its launcher, and plans its process for the supervisor.
-    pub(super) fn plan(
-        &self,
-        work: &Work,
-        launch: &Launch,
-        Identity { user, account }: &Identity,
-        image: Option<&Image>,
-        job_secrets: &BTreeMap<String, String>,
-    ) -> Result<Plan, String> {
+    pub(super) fn plan(&self, work: &Work, launch: &Launch, materials: &Materials) -> Result<Plan, String> {
+        let Identity { user, account } = &materials.identity;
+        let image = materials.image.as_ref();
+        let job_secrets = &materials.inputs.secrets;
         let launchers = locked(&self.launchers);
         let (launcher, Resolved { program, .. }) = launchers.get(&launch.launcher)?;
         let time_left = work.time_left(SystemTime::now());
@@ -80,7 +78,7 @@ impl Launches {
             allocation: serde_json::Value::clone(&work.document),
             program,
             args,
-            dir_chunks: Vec::new(),
+            dir_chunks: materials.dir_chunks(),
             dir_replaces_files: terms.dir_replaces_files(),
             inputs: Vec::new(),
             wants_temp_dir: is_plain_task && !env.contains_key("TMPDIR"),
@@ -88,8 +86,9 @@ impl Launches {
             results: files.results.clone(),
             warning: None,
             container: None,
+            setup: None,
             env,
-            files: Vec::new(),
+            files: materials.files.clone(),
             user: user.clone(),
             has_secrets: !launcher.env_files.is_empty() || !job_secrets.is_empty(),
             pids_max: launcher.pids_max,

@@ -156,6 +156,8 @@ pub(crate) struct Plan {
     #[serde(default)]
     pub(crate) container: Option<ContainerPlan>,
     #[serde(default)]
+    pub(crate) setup: Option<SetupPlan>,
+    #[serde(default)]
     pub(crate) user: Option<User>,
     /// Whether `env` has values that must stay on this machine.
     #[serde(default)]
@@ -200,7 +202,12 @@ impl Plan {
 
     /// Whether its directory is empty at the start, and nothing has to appear in it.
     pub(crate) fn may_stay_empty(&self) -> bool {
-        !self.has_upload() && self.results.is_empty()
+        !self.has_upload() && self.results.is_empty() && self.setup.as_ref().is_none_or(|it| it.log.is_none())
+    }
+
+    /// The allocation in whose slot it runs, if it is the build of a set-up.
+    pub(crate) fn built_for(&self) -> Option<Uuid> {
+        self.setup.as_ref()?.built_for
     }
 
     pub(crate) fn is_of_batch(&self) -> bool {
@@ -213,6 +220,28 @@ impl Plan {
             return None;
         }
         serde_json::to_string(&(&self.allocation["job_id"], &self.user, &self.profile, self.pids_max)).ok()
+    }
+}
+
+/// The environment that a process uses or builds.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SetupPlan {
+    /// In the image cache.
+    pub(crate) entry: PathBuf,
+    /// Set for the build.
+    pub(crate) built_for: Option<Uuid>,
+    /// The output of the build, if the process's directory is to have it.
+    pub(crate) log: Option<PathBuf>,
+}
+
+impl SetupPlan {
+    /// Belongs to the work's user, so that an installer can remove [`Self::dir`] and create it again.
+    pub(crate) fn tree(&self) -> PathBuf {
+        self.entry.join(crate::launch::images::LAYER_TREE)
+    }
+
+    pub(crate) fn dir(&self) -> PathBuf {
+        self.tree().join("env")
     }
 }
 

@@ -69,6 +69,8 @@ struct State {
 
 struct Process {
     link: u64,
+    /// The allocation on whose lease it runs, if it is the build of a set-up.
+    built_for: Option<Uuid>,
     launcher: Option<Name>,
     keep_for: Duration,
     progress: watch::Sender<Progress>,
@@ -78,7 +80,7 @@ struct Process {
 
 impl Process {
     fn new(link: u64, launcher: Option<Name>, keep_for: Duration, progress: watch::Sender<Progress>) -> Self {
-        Self { link, launcher, keep_for, progress, hold: Hold::Leased, check: Check::NotDue }
+        Self { link, built_for: None, launcher, keep_for, progress, hold: Hold::Leased, check: Check::NotDue }
     }
 }
 
@@ -121,6 +123,10 @@ impl Table {
 
     pub(crate) fn has_own(&self) -> bool {
         self.state().own.is_some()
+    }
+
+    pub(crate) fn has(&self, id: Uuid) -> bool {
+        self.state().processes.contains_key(&id)
     }
 
     /// Returns how many of these processes run.
@@ -176,9 +182,12 @@ impl Table {
     pub(crate) fn start(&self, plan: Plan, launcher: Name) -> Option<watch::Receiver<Progress>> {
         let mut state = self.state();
         let (link, id, keep_for) = (state.own?, plan.id, plan.keep_for);
+        let built_for = plan.built_for();
         state.links.get(&link)?.send(Request::Start(Box::new(plan)));
         let (progress, seen) = watch::channel(Progress::Starting);
-        state.processes.insert(id, Process::new(link, Some(launcher), keep_for, progress));
+        state
+            .processes
+            .insert(id, Process { built_for, ..Process::new(link, Some(launcher), keep_for, progress) });
         Some(seen)
     }
 
@@ -267,7 +276,8 @@ impl Table {
             if !matches!(process.hold, Hold::Leased | Hold::Frozen) {
                 continue;
             }
-            process.hold = if is_listed(*id) { Hold::Leased } else { Hold::Withdrawn };
+            process.hold =
+                if is_listed(process.built_for.unwrap_or(*id)) { Hold::Leased } else { Hold::Withdrawn };
             if let (Hold::Withdrawn, Some(link)) = (process.hold, links.get(&process.link)) {
                 link.send(Request::Withdraw(*id));
             }

@@ -19,9 +19,9 @@ pub(super) mod undeclared;
 mod upload;
 pub(super) mod writers;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
@@ -68,7 +68,10 @@ pub(crate) struct Results {
     uploads: Arc<Uploads>,
     chores: mpsc::Sender<Chore>,
     syncer: Syncer,
+    table: Table,
     is_loaded: watch::Receiver<bool>,
+    /// The work that waits for its set-up, each with the file that has the output so far.
+    setup_logs: Arc<Mutex<BTreeMap<Uuid, PathBuf>>>,
     /// The processes that have just ended.
     exits: broadcast::Sender<Uuid>,
     messages: tokio::sync::mpsc::Sender<Message>,
@@ -92,7 +95,7 @@ impl Results {
             Arc::clone(&catalog),
             Arc::clone(&disk),
             Arc::clone(&uploads),
-            table,
+            table.clone(),
         );
         let (syncer, sync_requests) = Syncer::new();
         let synced_dir = work_dir.clone();
@@ -114,6 +117,8 @@ impl Results {
             syncer,
             is_loaded,
             messages,
+            table,
+            setup_logs: Arc::default(),
             exits: broadcast::Sender::new(EXITS_MAX),
         };
         if let Some(cause) = results.unfit_cause() {
@@ -149,6 +154,26 @@ impl Results {
             entry.process.warnings.extend(warning);
             locked(&self.catalog).insert(entry);
         }
+    }
+
+    /// Lists the work from now on, so that `logs` can follow its set-up.
+    pub(super) fn begin_setup(&self, work: &Work) {
+        self.show_setup(work.allocation_id, self.work_dir.allocation_dir(work.allocation_id).setup_log());
+        self.starting(work, None);
+    }
+
+    pub(super) fn show_setup(&self, id: Uuid, log: PathBuf) {
+        locked(&self.setup_logs).insert(id, log);
+    }
+
+    /// `None` unless the work is between `begin_setup` and `end_setup`.
+    pub(super) fn setup_log(&self, id: Uuid) -> Option<PathBuf> {
+        locked(&self.setup_logs).get(&id).cloned()
+    }
+
+    /// From now on, the work's own directory has the output.
+    pub(super) fn end_setup(&self, id: Uuid) {
+        locked(&self.setup_logs).remove(&id);
     }
 
     /// Wakes the readers of its logs.
@@ -202,16 +227,22 @@ impl Results {
                 {
                     (*offset, *tail) = (piece.next_offset, None);
                 }
+                (Finding::Content { bytes }, Topic::Content { id, .. })
+                    if bytes.is_empty() && self.may_write(id.0) => {}
                 // The process may be about to start.
                 (Finding::Missing, _) => {}
                 _ => return finding,
             }
 
-            let is_of_other = |exited| !matches!(question.topic, Topic::Log { id, .. } if id.0 == exited);
+            let is_of_other = |exited| !matches!(question.topic, Topic::Log { id, .. } | Topic::Content { id, .. } if id.0 == exited);
             let own_exit = async { while exits.recv().await.is_ok_and(is_of_other) {} };
             let _either_way = tokio::time::timeout(pause, own_exit).await;
             pause = (pause + pause / 2).min(LOOK_PAUSE_MAX);
         }
+    }
+
+    fn may_write(&self, id: Uuid) -> bool {
+        self.table.running(id).is_ok()
     }
 
     fn mark_gaps(&self, process: &mut Process) {
@@ -266,6 +297,15 @@ impl Results {
         let work = dir.work();
         match topic {
             _ if process.removed => Ok(Finding::OverBudget),
+            Topic::Log { setup: true, offset, tail, .. } => {
+                let under_way = self.setup_log(process.allocation_id.0);
+                let has_ended = under_way.is_none();
+                let mut piece =
+                    log_files::read(&under_way.unwrap_or(dir.setup_log()), *offset, *tail, has_ended)?;
+                // Most tasks build nothing.
+                piece.file_missing = false;
+                Ok(Finding::Log(piece))
+            }
             Topic::Log { stderr, offset, tail, .. } => {
                 let has_ended = !process.running || dir.has_exited();
                 let mut piece = log_files::read(&dir.log(*stderr), *offset, *tail, has_ended)?;

@@ -40,6 +40,9 @@ pub(super) fn write(
         record.stdout = write_log(stream, &dir.log(false))?;
         record.stderr = write_log(stream, &dir.log(true))?;
     }
+    if has_logs && dir.setup_log().exists() {
+        record.setup = Some(write_log(stream, &dir.setup_log())?);
+    }
     if !survey.files.is_empty() {
         let work = dir.work();
         record.files = as_owner(&work, || write_results(stream, &work, &mut survey))?;

@@ -19,6 +19,8 @@ pub(in crate::launch) enum SpawnError {
     UploadList(io::Error),
     #[error("its start cannot be recorded: {0}")]
     Record(io::Error),
+    #[error("its environment cannot be opened: {0}")]
+    Environment(io::Error),
     #[error("the cgroup cannot be created: {0}")]
     Cgroup(io::Error),
     #[error("`pids_max` needs cgroups with the pids controller")]

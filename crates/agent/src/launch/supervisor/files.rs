@@ -1,6 +1,8 @@
 //! Creates the directory of an allocation, and fills it before the work starts.
 
-use std::fs;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -90,6 +92,29 @@ fn note_upload(SupervisedProcess { plan, dir, .. }: &SupervisedProcess) -> Resul
     } else {
         Ok(())
     }
+}
+
+/// Creates the directory that a build fills. Returns a shared lock, which keeps the entry in the cache.
+pub(super) fn open_environment(
+    SupervisedProcess { plan, dir, .. }: &SupervisedProcess,
+) -> io::Result<Option<File>> {
+    let Some(setup) = &plan.setup else { return Ok(None) };
+    let lock = File::open(&setup.entry)?;
+    lock.lock_shared()?;
+
+    if setup.built_for.is_some() {
+        DirBuilder::new().recursive(true).mode(0o700).create(setup.dir())?;
+        if let Some(user) = &plan.user {
+            // The inner one first, because the outer one is closed to this process afterwards.
+            for path in [setup.dir(), setup.tree()] {
+                std::os::unix::fs::lchown(path, Some(user.uid), Some(user.gid))?;
+            }
+        }
+    }
+    if let Some(log) = &setup.log {
+        fs::hard_link(log, dir.setup_log())?;
+    }
+    Ok(Some(lock))
 }
 
 pub(super) fn create_temp_dir(wanted: &TempDir) -> Option<(TempDir, Folder)> {

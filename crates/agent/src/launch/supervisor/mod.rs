@@ -214,7 +214,7 @@ impl EventLoop {
                 Some(notice) = self.queued_notices.recv() => self.notify(notice),
                 Some(request) = OptionFuture::from(self.agent.as_mut().map(Agent::next_request)) => match request {
                     Some(request) => self.serve(request),
-                    None if socket.is_some() && !self.stops_with_agent => self.agent = None,
+                    None if socket.is_some() && !self.stops_with_agent => self.lose_agent(),
                     None => {
                         self.agent = None;
                         self.end_all(Event::Kill(StoppedBy::Supervisor));
@@ -244,9 +244,18 @@ impl EventLoop {
         }
     }
 
+    /// Only the agent that has started a build can complete it.
+    fn lose_agent(&mut self) {
+        self.agent = None;
+        for build in self.processes.values().filter(|process| process.job.plan.built_for().is_some()) {
+            build.send(Some(Event::Kill(StoppedBy::Supervisor)));
+        }
+    }
+
     /// The agent either finds a process in the greeting, or finds its exit on disk.
     fn connect(&mut self, stream: UnixStream) -> io::Result<()> {
-        let running = self.processes.values().map(|Process { job, started_at, .. }| Running {
+        let adoptable = self.processes.values().filter(|process| process.job.plan.built_for().is_none());
+        let running = adoptable.map(|Process { job, started_at, .. }| Running {
             allocation: job.plan.allocation.clone(),
             cgroup: job.cgroup.clone(),
             started_at: *started_at,

@@ -121,7 +121,9 @@ impl SupervisedProcess {
         let process = Arc::clone(&self);
         output.copy(&self.turns, move |text| process.warn(text));
         self.commands.open(Arc::clone(&slot));
-        self.notify(Notice::Started { id: self.plan.id, cgroup: self.cgroup.clone() });
+        // The cluster knows no allocation to which it could charge a build.
+        let metered = if self.plan.built_for().is_none() { self.cgroup.clone() } else { None };
+        self.notify(Notice::Started { id: self.plan.id, cgroup: metered });
 
         // Watch the process until it has exited or was stopped.
         let peak = parts.peak();

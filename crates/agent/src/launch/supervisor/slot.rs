@@ -62,6 +62,7 @@ pub(super) struct Slot {
     pub(super) container: Option<Container>,
     temp_dir: Option<PathBuf>,
     pub(super) shared_folder: Option<Arc<SharedFolder>>,
+    _environment: Option<File>,
 }
 
 impl Slot {
@@ -76,6 +77,7 @@ impl Slot {
             container: None,
             temp_dir: None,
             shared_folder: files::create(process, parts)?,
+            _environment: files::open_environment(process).map_err(SpawnError::Environment)?,
         };
 
         if let Some(wanted) = &process.temp_dir {
@@ -249,6 +251,15 @@ impl Slot {
         Ok(())
     }
 
+    /// The environment of a set-up, if the supervisor can mount it read-only. A container does that itself.
+    fn tree_to_protect(&self) -> io::Result<Option<CString>> {
+        let Plan { setup: Some(setup), container: None, .. } = &*self.plan else { return Ok(None) };
+        if setup.built_for.is_some() || !kernel::may_mount() {
+            return Ok(None);
+        }
+        Ok(Some(CString::new(setup.tree().as_os_str().as_encoded_bytes())?))
+    }
+
     /// Builds the hook that puts a process into its own session and its cgroups before exec, so that no
     /// descendant escapes them. The hook enters `start_dir` as the work's user, because the supervisor has no
     /// access to it.
@@ -272,6 +283,7 @@ impl Slot {
         #[cfg(target_os = "linux")]
         let is_filtered =
             namespace_filter::is_wanted() && self.plan.container.is_some() == self.container.is_some();
+        let read_only = self.tree_to_protect()?;
         let supervisor = rustix::process::getpid();
         let has_oom_protection = inherited::has_oom_protection();
 
@@ -283,6 +295,9 @@ impl Slot {
                 rustix::io::write(entry, b"0")?;
             }
 
+            if let Some(tree) = &read_only {
+                let _the_agent_finds_any_change = kernel::make_read_only(tree);
+            }
             match &become_user {
                 Some(switch_user) => switch_user()?,
                 None => user::withhold_capabilities()?,

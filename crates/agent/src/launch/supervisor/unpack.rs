@@ -84,14 +84,22 @@ pub(in crate::launch) fn unpack_upload(plan: &Plan, dir: &AllocationDir) -> Resu
     Ok(unpacked)
 }
 
+/// The archive fails once it has read `left` bytes, so the caller raises that for each entry.
+pub(in crate::launch) fn open_archive<'a>(
+    chunks: &'a [PathBuf],
+    left: &'a std::cell::Cell<u64>,
+) -> tar::Archive<impl Read + 'a> {
+    let stream = BufReader::with_capacity(BUFFER_BYTES, Chunks { paths: chunks.iter(), file: None });
+    tar::Archive::new(Bounded(stream, left))
+}
+
 /// Returns the paths of its entries in the allocation's directory.
 fn unpack(chunks: &[PathBuf], allocation: &Path, rules: &Rules<'_>) -> io::Result<Vec<PathBuf>> {
     if chunks.is_empty() {
         return Ok(Vec::new());
     }
     let left = std::cell::Cell::new(HEADERS_BYTES_MAX);
-    let stream = BufReader::with_capacity(BUFFER_BYTES, Chunks { paths: chunks.iter(), file: None });
-    let mut archive = tar::Archive::new(Bounded(stream, &left));
+    let mut archive = open_archive(chunks, &left);
     let mut directories = BTreeSet::from([PathBuf::new()]);
     let began = just_now();
     let mut created = Vec::new();

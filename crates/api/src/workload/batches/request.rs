@@ -147,6 +147,11 @@ pub struct BatchRequest {
     #[schema(max_length = 256)]
     pub mail_user: Option<String>,
     use env_files,
+    use setup,
+    /// Whether each task reads its standard input from `PUT /v1/jobs/{job_id}/processes/{id}/stdin`.
+    /// Otherwise that input is empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stdin: bool,
     /// The text of the scripts that the command names, by their paths. The server only searches it for the
     /// variables of the table, and does not store it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -229,6 +234,8 @@ impl BatchRequest {
             notify: Vec::new(),
             mail_user: None,
             env_files: Default::default(),
+            setup: None,
+            stdin: false,
             scripts: BTreeMap::new(),
             confirmed: false,
             replicas: None,

@@ -133,6 +133,7 @@ fn add_launch(options: &mut Options, launch: &Launch) {
     options.show("command", Some(serde_json::json!(launch.args)));
     options.show("image", terms.image());
     options.show("use_entrypoint", terms.uses_entrypoint().then_some(true));
+    options.show("setup", terms.setup().map(|setup| serde_json::json!(setup)));
     options.show("stop_grace", terms.stop_grace());
     options.show("signal", terms.stop_signal());
     options.hide("table", terms.table());

@@ -35,19 +35,32 @@ use crate::workload::new_job::NewJob;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
+    /// The job's id, or the name of a pipeline's stage.
     name: Option<JobId>,
+    /// The job's [queue](../operating/queues.md).
     queue: Option<QueueName>,
+    /// The job's priority. Higher values go first.
     priority: Option<i32>,
+    /// Input files, which appear in each working directory.
     files: Option<Vec<PathBuf>>,
+    /// Whether [the queue's other users cannot read](../operating/security.md#ownership) the command's
+    /// variables.
     #[serde(default)]
     private_env: bool,
+    /// A folder to upload. Each working directory begins as a copy of it.
     dir: Option<PathBuf>,
+    /// `{launcher: NAME, args: […], env: {…}}` chooses a launcher, in place of `command` and `env`.
     launch: Option<slotkeeper_api::Object<LaunchKeys>>,
+    /// The program and its arguments, as a list.
     command: Option<Vec<String>>,
+    /// The [container image](../guides/containers.md) in which the command runs.
     image: Option<String>,
+    /// Whether the command goes to the image's `ENTRYPOINT`, as in Docker.
     #[serde(default)]
     use_entrypoint: bool,
+    /// Environment variables.
     env: Option<Variables>,
+    /// [Secret variables](../guides/batch.md#secrets), each with the file that has its value.
     #[serde(alias = "env_file")]
     env_files: Option<Variables>,
     #[serde(default = "slotkeeper_api::workload::batches::one")]
@@ -57,23 +70,38 @@ struct File {
     retries: u32,
     #[serde(default)]
     gang: bool,
+    /// The resources of each slot, such as `{cpu: 1, mem: 1G}`.
     profile: Option<TypedAmounts<Profile>>,
+    /// Conditions on the worker, all of which must hold.
     constraints: Option<Constraints>,
+    /// The workers or labels to try first.
     prefer: Option<Preference>,
     strategy: Option<StrategyName>,
+    /// Whether the job has its workers to itself.
     #[serde(default)]
     exclusive: bool,
+    /// The time after which an attempt is stopped, and counts as failed.
     max_duration: Option<DurationText>,
+    /// The devices of each slot, by kind.
     devices: Option<Devices>,
+    /// Whether the work keeps running while no server answers.
     on_disconnect: Option<OnDisconnect>,
+    /// The time between SIGTERM and SIGKILL, up to the launcher's `stop_grace_max`.
     stop_grace: Option<DurationText>,
+    /// A signal for the first process, before the time limit and at the notice of a preemption or drain.
     signal: Option<slotkeeper_api::workload::stop::StopSignal>,
+    /// The cores of each task.
     cpus: Option<CpuCores>,
+    /// The memory of each task, with a unit.
     mem: Option<Memory>,
+    /// The GPUs of each task, or below 1 a share of one.
     gpus: Option<DeviceAmount>,
+    /// As `max_duration`. It also takes the forms of Slurm: `90` is minutes.
     time: Option<TimeLimit>,
     array: Option<TaskIndexes>,
+    /// A file with one task for each line.
     each_line: Option<PathBuf>,
+    /// A CSV file with one task for each row.
     each_row: Option<PathBuf>,
     input_from: Option<Vec<JobId>>,
     after: Option<Vec<JobId>>,
@@ -83,22 +111,36 @@ struct File {
     #[serde(default)]
     hold: bool,
     max_failures: Option<u32>,
+    /// Patterns of the files that the store keeps of each attempt.
     #[serde(alias = "result")]
     results: Option<Vec<String>>,
+    /// As `results`, but an attempt succeeds only once the store has a match of each.
     #[serde(alias = "require_result")]
     required_results: Option<Vec<String>>,
+    /// The directory in which the processes start.
     chdir: Option<String>,
+    /// The file to which standard output is appended. `%j` is the job, and `%a` the task.
     stdout: Option<String>,
+    /// The file to which standard error is appended.
     stderr: Option<String>,
+    /// Makes the file a [schedule](../guides/schedules.md), and says when it runs.
     every: Option<String>,
+    /// The time zone of the schedule.
     zone: Option<String>,
+    /// No task starts before this time.
     begin: Option<String>,
+    /// The events to [report](../guides/notifications.md), such as `[end, fail]`.
     notify: Option<Events>,
+    /// Makes the file a [service](../guides/services.md) with this many replicas.
     replicas: Option<u32>,
+    /// The port of each replica, a number or `auto`. The process finds it in `PORT`.
     port: Option<Port>,
     health: Option<HealthCheck>,
     visible_to: Option<Vec<QueueName>>,
+    /// How the replicas of a service are replaced.
     migrate: Option<Migrate>,
+    /// A [set-up step](../guides/batch.md#packages), which builds an environment once on each machine.
+    setup: Option<slotkeeper_api::workload::setup::Setup>,
 }
 
 #[derive(Deserialize)]
@@ -268,6 +310,7 @@ fn request_of(file: File) -> slotkeeper_api::workload::batches::BatchRequest {
     request.health = file.health;
     request.visible_to = file.visible_to.unwrap_or_default();
     request.migrate = file.migrate;
+    request.setup = file.setup;
     request
 }
 

@@ -30,7 +30,7 @@ use crate::values::source::Source;
 use crate::workload::job_options::{
     Command, JobOptions, LAUNCHER_HELP, command_launcher, placeholder_launcher,
 };
-use crate::workload::launch_options::{LaunchOptions, StopOptions};
+use crate::workload::launch_options::{LaunchOptions, SetupOptions, StopOptions};
 use crate::workload::new_job::{NewJob, keyed_client, submit_directly};
 use crate::workload::secrets;
 use crate::workload::services::ServiceOptions;
@@ -120,6 +120,8 @@ pub(crate) struct Submit {
     #[command(flatten)]
     process: LaunchOptions,
     #[command(flatten)]
+    setup: SetupOptions,
+    #[command(flatten)]
     stop: StopOptions,
     #[command(flatten)]
     rules: Rules,
@@ -160,6 +162,7 @@ impl Submit {
         for given in &mut all {
             self.add_job_flags(given)?;
             self.add_batch_flags(&mut given.request);
+            self.setup.add_to(&mut given.request.setup)?;
         }
 
         // The first stage has the schedule and the zone of the whole pipeline.

@@ -211,7 +211,14 @@ fn cells(attempt: &Attempt, status: &str, cause: Option<&str>) -> Vec<String> {
         .or(attempt.signal.map(|signal| format!("signal {signal}")));
     vec![
         attempt.task.to_string(),
-        if attempt.pulling { "pulling" } else { status }.to_owned(),
+        if attempt.setting_up {
+            "setting_up"
+        } else if attempt.pulling {
+            "pulling"
+        } else {
+            status
+        }
+        .to_owned(),
         attempt.attempt.to_string(),
         attempt.task_manager_id.to_string(),
         cell(cause.or(own_cause)),

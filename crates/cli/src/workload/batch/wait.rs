@@ -203,6 +203,13 @@ async fn failure(batch: &Batch, context: &Context) -> Failure {
     {
         failure.causes.push(format!("the other tasks were cancelled because of `--max-failures {limit}`"));
     }
+    if shown.iter().any(|ended| ended.cause == "setup_failed") {
+        failure.hint = Some(format!(
+            "`slotkeeper logs {id} --setup` prints the output of the set-up; `slotkeeper jobs retry {id}` runs it \
+             again, and takes corrected files with `--dir FOLDER`"
+        ));
+        return failure;
+    }
     let task = shown.iter().find(|ended| ended.cause != "start_failed").map(|ended| ended.task);
     let raise = super::sizes::raise_hint(id, &failed, context).await;
     let retry =

@@ -51,6 +51,9 @@ pub(crate) struct Logs {
     /// Print standard output and standard error together
     #[arg(long, conflicts_with = "stderr")]
     pub(crate) all_streams: bool,
+    /// Print the output of the set-up, which one task on each machine has
+    #[arg(long, conflicts_with_all = ["stderr", "all_streams"])]
+    pub(crate) setup: bool,
     /// Start with the last N lines of each process
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) tail: Option<u64>,
@@ -79,7 +82,7 @@ impl Logs {
         let chosen = [false, true].into_iter().filter(|stderr| self.all_streams || *stderr == self.stderr);
         let log = |stderr| Log {
             reader: reader.clone(),
-            query: query_of(stderr, self.tail),
+            query: query_of(stderr, self.setup, self.tail),
             label: label.map(str::to_owned),
             to_stderr: false,
             task,
@@ -90,7 +93,8 @@ impl Logs {
 
     /// What is missing when it has printed its choice of `listed`.
     async fn gaps(&self, listed: &Processes, context: &Context) -> gaps::Missing {
-        if self.task.is_some() {
+        // Most tasks have no output of a set-up, and those after a failed one never start.
+        if self.task.is_some() || self.setup {
             return gaps::Missing::default();
         }
         let mut gaps = gaps::of_output(&self.subject, listed, context).await;
@@ -287,14 +291,17 @@ pub(crate) async fn beside(
         granted.iter().map(|slot| (slot.allocation_id, CancellationToken::new())).collect();
     let (session, printing) = (Session::new(context, true, true), FuturesUnordered::new());
     for (index, slot) in granted.iter().enumerate().filter(|_| follow) {
-        for stderr in [false, true] {
+        let has_setup = slot.launch.as_ref().is_some_and(|launch| launch.terms().setup().is_some());
+        for (stderr, setup) in
+            [(false, false), (true, false)].into_iter().chain(has_setup.then_some((true, true)))
+        {
             let print = session.print(Log {
                 reader: context.client.process(
                     slot.job_id.as_str(),
                     slot.allocation_id,
                     &slot.task_manager_id,
                 ),
-                query: query_of(stderr, None),
+                query: query_of(stderr, setup, None),
                 label: (granted.len() > 1).then(|| index.to_string()),
                 // Standard output then belongs to the document that `run` prints.
                 to_stderr: stderr || !context.printer.is_for_people(),
@@ -316,7 +323,8 @@ pub(crate) async fn beside(
     let work = async {
         let ended = work.await.map_err(Some)?;
         // An agent would wait for the output of such a slot, and then call it removed.
-        let failed = ended.iter().filter(|end| end.has_failed() && end.exit.is_none());
+        let failed =
+            ended.iter().filter(|end| end.has_failed() && end.exit.is_none() && end.reason != "setup_failed");
         failed.filter_map(|end| not_started.get(&end.allocation_id)).for_each(CancellationToken::cancel);
         Ok(ended)
     };
@@ -331,9 +339,10 @@ fn not_written(error: &std::io::Error) -> Failure {
     Failure::new(Exit::Refused, format!("the output cannot be written: {error}"))
 }
 
-fn query_of(stderr: bool, tail: Option<u64>) -> LogQuery {
+fn query_of(stderr: bool, setup: bool, tail: Option<u64>) -> LogQuery {
     let mut query = LogQuery::default();
     query.stderr = stderr;
+    query.setup = setup;
     query.tail = tail;
     query
 }

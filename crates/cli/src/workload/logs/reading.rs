@@ -59,8 +59,8 @@ struct Progress {
 
 impl Log {
     fn read_at(&self, offset: u64) -> ProcessRead {
-        let LogQuery { stderr, tail, .. } = self.query;
-        ProcessRead { stderr, offset, tail, ..self.reader.read_for(ProcessPart::Logs) }
+        let LogQuery { stderr, setup, tail, .. } = self.query;
+        ProcessRead { stderr, setup, offset, tail, ..self.reader.read_for(ProcessPart::Logs) }
     }
 
     fn process(&self) -> String {
@@ -295,7 +295,8 @@ impl<'a> Session<'a> {
         told_loss: &mut Option<LostOutput>,
         is_last: bool,
     ) {
-        let name = format!("the {} of {}", stream_name(log.query.stderr), log.process());
+        let stream = if log.query.setup { "set-up's output" } else { stream_name(log.query.stderr) };
+        let name = format!("the {stream} of {}", log.process());
         // `--tail` needs no earlier bytes, and a service's log is not expected to be whole.
         let tell = |is_before_tail: bool, text: String| {
             if is_before_tail || piece.of_service { self.warn(&text) } else { self.note_gap(text) }

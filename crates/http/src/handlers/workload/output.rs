@@ -39,6 +39,7 @@ routes! {
         ("allocation_id" = uuid::Uuid, Path, description = "The allocation of the process"),
         ("task_manager_id" = String, Query, description = "The TaskManager of the process"),
         ("stderr" = Option<bool>, Query, description = "Standard error instead of standard output"),
+        ("setup" = Option<bool>, Query, description = "The output of the set-up instead"),
         ("offset" = Option<u64>, Query, description = "The `next_offset` of the previous piece; default 0"),
         ("tail" = Option<u64>, Query, description = "Starts at most this many lines before the end"),
         ("wait" = Option<String>, Query, description = "How long to wait for output, at most `5s`; default `0s`")),
@@ -51,12 +52,10 @@ pub(crate) async fn get_process_log(
 ) -> Result<Response, Refusal> {
     let mut asked = named_read(&path, &mut query, ProcessPart::Logs)?;
     asked.stderr = query.take("stderr")?.unwrap_or(false);
+    asked.setup = query.take("setup")?.unwrap_or(false);
     asked.offset = query.take("offset")?.unwrap_or(0);
     asked.tail = query.take("tail")?;
-    let wait_ms = query.take_with("wait", DurationText::parse)?.unwrap_or_default().ms;
-    if wait_ms > LOG_WAIT_MS_MAX {
-        return Err(Refusal::invalid("wait", "at most 5s"));
-    }
+    let wait_ms = wait_ms(&mut query)?;
     query.finish()?;
     respond(&app, &actor, &path, &asked, wait_ms).await
 }
@@ -91,7 +90,8 @@ pub(crate) async fn list_process_files(
         ("task_manager_id" = String, Query, description = "The TaskManager of the process"),
         ("path" = String, Query, description = "Relative to the working directory"),
         ("offset" = Option<u64>, Query, description = "The first byte; default 0"),
-        ("version" = Option<u64>, Query, description = "Refuses a file that has another version")),
+        ("version" = Option<u64>, Query, description = "Refuses a file that has another version"),
+        ("wait" = Option<String>, Query, description = "How long to wait for a running process to write more, at most `5s`; default `0s`")),
     responses((status = 200, content_type = "application/octet-stream", body = Vec<u8>, description = "The bytes; none at the end")))]
 pub(crate) async fn get_process_file(
     State(app): State<App>,
@@ -103,8 +103,14 @@ pub(crate) async fn get_process_file(
     asked.path = query.take("path")?.unwrap_or_default();
     asked.offset = query.take("offset")?.unwrap_or(0);
     asked.version = query.take("version")?;
+    let wait_ms = wait_ms(&mut query)?;
     query.finish()?;
-    respond(&app, &actor, &path, &asked, 0).await
+    respond(&app, &actor, &path, &asked, wait_ms).await
+}
+
+fn wait_ms(query: &mut QueryParameters) -> Result<u64, Refusal> {
+    let wait_ms = query.take_with("wait", DurationText::parse)?.unwrap_or_default().ms;
+    if wait_ms > LOG_WAIT_MS_MAX { Err(Refusal::invalid("wait", "at most 5s")) } else { Ok(wait_ms) }
 }
 
 /// Passes a piece of standard input to a process whose request had `stdin`. It is safe to repeat.
@@ -175,12 +181,12 @@ async fn respond(
 }
 
 fn topic_for(app: &App, job_id: &JobId, asked: &ProcessRead, wait_ms: u64) -> Result<Topic, Refusal> {
-    let ProcessRead { allocation_id: id, stderr, offset, tail, version, .. } = *asked;
+    let ProcessRead { allocation_id: id, stderr, setup, offset, tail, version, .. } = *asked;
     let path = || file_path(app, job_id, &asked.path);
     Ok(match asked.part {
-        ProcessPart::Logs => Topic::Log { id, stderr, offset, tail, wait_ms },
+        ProcessPart::Logs => Topic::Log { id, stderr, setup, offset, tail, wait_ms },
         ProcessPart::Files => Topic::Files { id, path: path()?, cursor: file_cursor(asked)? },
-        ProcessPart::Content => Topic::Content { id, path: path()?, offset, version },
+        ProcessPart::Content => Topic::Content { id, path: path()?, offset, version, wait_ms },
     })
 }
 

@@ -110,9 +110,18 @@ impl Transaction<'_> {
             AttemptCause::from_reason(reason)
         };
 
+        let streak_of = |machine: &TaskManagerId| self.batch_of(job)?.faults.suspects.get(machine);
+        let may_start_elsewhere = || {
+            self.batch_of(job).is_some_and(|batch| !batch.faults.is_widespread())
+                && self.could_run(job, |other, _| {
+                    other != machine && streak_of(other).is_none_or(|streak| !streak.cannot_start)
+                })
+        };
+
         // A faulty machine could have caused these ends.
         let is_suspect = match reason {
             _ if is_store_late => false,
+            _ if reason.is_failed_setup() => self.has_started_a_task(job) && may_start_elsewhere(),
             EndReason::Exited { exit, .. } => exit.code != Some(0) && !exit.out_of_memory,
             EndReason::StartFailed(detail)
                 if allocation.launch().is_some_and(|own| own.lacks_input(detail)) =>
@@ -124,20 +133,14 @@ impl Transaction<'_> {
         };
 
         // An excused failure uses up no retry, because the evidence points at the machine.
-        let streak_of = |machine: &TaskManagerId| self.batch_of(job)?.faults.suspects.get(machine);
         let has_problem = self.state.machine_health(machine).is_some_and(|health| health.problem.is_some());
         let is_machine_bad = || {
             streak_of(machine).is_some_and(|streak| streak.excuses(self.state.now))
                 && self.has_better_machines(job, |other| other == machine)
         };
-        let may_start_elsewhere = || {
-            self.batch_of(job).is_some_and(|batch| !batch.faults.is_widespread())
-                && self.could_run(job, |other, _| {
-                    other != machine && streak_of(other).is_none_or(|streak| !streak.cannot_start)
-                })
-        };
         let is_excused = is_suspect
             && match cause {
+                AttemptCause::SetupFailed => true,
                 AttemptCause::StartFailed => has_problem || may_start_elsewhere(),
                 AttemptCause::Exited => has_problem || is_machine_bad(),
                 _ => is_machine_bad(),
@@ -152,6 +155,13 @@ impl Transaction<'_> {
             interruption_points: cause
                 .interruption_points(ran_for_ms, returns_as == Some(Condition::Drained)),
         }
+    }
+
+    /// Whether the batch's set-up has therefore succeeded on some machine.
+    fn has_started_a_task(&self, job: &JobId) -> bool {
+        let has_started =
+            |id: &AllocationId| self.state.allocations.get(id).is_some_and(|held| !held.is_setting_up());
+        self.batch_of(job).is_some_and(|batch| batch.has_run || batch.running.values().any(has_started))
     }
 
     fn record_attempt(&mut self, allocation: &Allocation, ended: &EndedAttempt, results_stored: bool) {

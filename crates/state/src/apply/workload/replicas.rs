@@ -43,6 +43,7 @@ fn verdict(reason: &EndReason, ran_ms: u64) -> Verdict {
             Verdict::Recycled
         }
         EndReason::Exited { .. } | EndReason::Unhealthy(_) => Verdict::Crashed,
+        _ if reason.is_failed_setup() => Verdict::Crashed,
         EndReason::StartFailed(_) | EndReason::ConfirmTimeout => Verdict::NotStarted,
         _ => Verdict::Lost,
     }

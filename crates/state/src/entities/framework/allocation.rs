@@ -88,7 +88,7 @@ impl Allocation {
         without_devices(&self.profile, self.work.as_deref())
     }
 
-    /// When its `max_duration` is over. That time does not run while its agent fetches an image or inputs.
+    /// When its `max_duration` is over. That time does not run while it [prepares](Self::is_preparing).
     pub fn expires_at(&self) -> Option<LogicalTime> {
         let end = self.granted_at.after(self.work.as_ref()?.max_duration_ms?);
         (!self.is_preparing()).then_some(end)
@@ -102,10 +102,14 @@ impl Allocation {
         self.phase == AllocationPhase::Pending && self.image().is_some()
     }
 
-    /// Whether it waits for its image, or for the results of other jobs.
+    pub fn is_setting_up(&self) -> bool {
+        self.phase == AllocationPhase::Pending && self.launch().is_some_and(crate::Launch::has_setup)
+    }
+
+    /// Whether it waits for its image, for its set-up, or for the results of other jobs.
     pub fn is_preparing(&self) -> bool {
         let has_inputs = || self.launch().is_some_and(|launch| launch.input_sources().next().is_some());
-        self.is_pulling() || (self.phase == AllocationPhase::Pending && has_inputs())
+        self.is_pulling() || self.is_setting_up() || (self.phase == AllocationPhase::Pending && has_inputs())
     }
 
     pub(crate) fn launch(&self) -> Option<&crate::entities::workload::work::Launch> {
@@ -252,6 +256,11 @@ impl EndReason {
     /// Whether the TaskManager may be at fault, so that the next grants should avoid it for a while.
     pub fn speaks_against_the_place(&self) -> bool {
         matches!(self, Self::StartFailed(_) | Self::ConfirmTimeout | Self::NotHeld | Self::TaskManagerLeft)
+            && !self.is_failed_setup()
+    }
+
+    pub fn is_failed_setup(&self) -> bool {
+        matches!(self, Self::StartFailed(detail) if detail.starts_with(crate::Launch::SETUP_FAILED))
     }
 
     /// Whether the agent has refused what the job asked for. Released agents say so only in words.
@@ -289,6 +298,7 @@ impl EndReason {
     /// The member `cause` in answers and events, which only some reasons have.
     pub fn cause(&self) -> Option<&'static str> {
         match self {
+            _ if self.is_failed_setup() => Some("setup_failed"),
             Self::Exited { .. } => Some("exited"),
             Self::Revoked(revocation) => Some(match revocation.cause {
                 RevocationCause::Preempted => "preempted",
@@ -313,7 +323,7 @@ impl EndReason {
             Self::TaskManagerLeft => "task_manager_left",
             Self::TaskManagerRestarted => "task_manager_restarted",
             Self::DrainDeadline => "drain_deadline",
-            Self::StartFailed(_) => "start_failed",
+            Self::StartFailed(_) => self.cause().unwrap_or("start_failed"),
             Self::ConfirmTimeout => "confirm_timeout",
             Self::TaskManagerFenced => "task_manager_fenced",
             Self::NotHeld => "not_held",

@@ -47,6 +47,8 @@ pub enum AttemptCause {
     /// The attempt had succeeded. An earlier stage of its pipeline has run again since.
     #[serde(with = "crate::codec::level_8::unit")]
     InputChanged,
+    #[serde(with = "crate::codec::level_8::unit")]
+    SetupFailed,
 }
 
 impl AttemptCause {
@@ -54,6 +56,7 @@ impl AttemptCause {
         match reason {
             EndReason::Exited { .. } | EndReason::Unhealthy(_) => Self::Exited,
             EndReason::MaxDuration => Self::MaxDuration,
+            EndReason::StartFailed(_) if reason.is_failed_setup() => Self::SetupFailed,
             EndReason::StartFailed(_) => Self::StartFailed,
             EndReason::GangStopped(_) => Self::GangStopped,
             EndReason::Revoked(notice) if notice.cause == RevocationCause::Moved => Self::Released,
@@ -94,7 +97,12 @@ impl AttemptCause {
             Self::ResultMissing => "result_missing",
             Self::ResultLost => "result_lost",
             Self::InputChanged => "input_changed",
+            Self::SetupFailed => "setup_failed",
         }
+    }
+
+    pub fn is_failed_start(self) -> bool {
+        matches!(self, Self::StartFailed | Self::SetupFailed)
     }
 
     /// Whether the machine, or one of our processes on it, has ended without a warning.
@@ -108,7 +116,9 @@ impl AttemptCause {
     /// What the end costs a task that uses up no retry for it. `was_announced`: the machine was draining.
     pub(crate) fn interruption_points(self, ran_for_ms: u64, was_announced: bool) -> u32 {
         match self {
-            Self::Exited | Self::MaxDuration | Self::StartFailed => EXCUSED_FAILURE_POINTS,
+            Self::Exited | Self::MaxDuration | Self::StartFailed | Self::SetupFailed => {
+                EXCUSED_FAILURE_POINTS
+            }
             Self::GangStopped | Self::Preempted | Self::Drained | Self::Released | Self::Cancelled => {
                 CLUSTER_STOP_POINTS
             }

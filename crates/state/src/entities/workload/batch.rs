@@ -180,7 +180,7 @@ pub struct BatchJob {
     /// Whether the members of the gang's present attempt are being stopped.
     pub is_stopping: bool,
     /// Whether any task has ended for another reason than a failed start.
-    has_run: bool,
+    pub(crate) has_run: bool,
     /// By their last index.
     pub(crate) failed_ranges: CowMap<u32, FailedRange>,
     /// The latest, oldest first.

@@ -140,7 +140,7 @@ impl BatchFaults {
         }
         let mut streak = known.unwrap_or_default();
         streak.failures += u32::from(is_new_task);
-        streak.cannot_start = cause == AttemptCause::StartFailed;
+        streak.cannot_start = cause.is_failed_start();
         streak.has_timed_out = cause == AttemptCause::MaxDuration;
         let is_paused = streak.paused_until.is_some_and(|until| now < until);
         if !is_paused && streak.failures >= self.unlikely_streak(succeeded) {

@@ -268,9 +268,10 @@ impl RequirementState {
         if now < rollout.crash_loop_until {
             return Some(Trouble::CrashLoop(cause));
         }
-        let is_new = self.has_check() && !rollout.has_passed && rollout.good.is_none();
+        let is_new =
+            (self.has_check() || cause.is_failed_setup()) && !rollout.has_passed && rollout.good.is_none();
         let may_be_machine = matches!(cause, EndReason::StartFailed(_) | EndReason::ConfirmTimeout);
-        (is_new && !may_be_machine).then_some(Trouble::NeverReady(cause))
+        (is_new && (!may_be_machine || cause.is_failed_setup())).then_some(Trouble::NeverReady(cause))
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::disconnect::OnDisconnect;
-use crate::codec::level_3;
+use crate::codec::{level_3, level_8};
 use crate::entities::capacity::devices::DeviceDemand;
 use crate::entities::ids::{JobId, LogicalTime, Name};
 use crate::{BatchJob, State};
@@ -60,7 +60,19 @@ pub struct Launch {
     /// Appended to the launcher's command.
     pub args: Vec<String>,
     /// Environment variables.
+    #[serde(serialize_with = "serialize_variables")]
     pub env: BTreeMap<String, String>,
+}
+
+/// A server of an earlier level would treat a set-up as an ordinary variable, and so reach another state.
+fn serialize_variables<S: serde::Serializer>(
+    variables: &BTreeMap<String, String>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    if variables.contains_key(Launch::SETUP) {
+        level_8::note_needed();
+    }
+    variables.serialize(serializer)
 }
 
 impl Launch {
@@ -101,9 +113,13 @@ impl Launch {
     pub const ANY_PORT: u16 = 0;
     /// The variable with the check of a service, as JSON.
     pub const HEALTH: &'static str = "slotkeeper:health";
+    /// The variable with the set-up, as JSON.
+    pub const SETUP: &'static str = "slotkeeper:setup";
 
     /// Begins the cause of a failed start whose table or earlier results the store has lost.
     pub const MISSING_INPUT: &'static str = "missing input: ";
+    /// Begins the cause of a failed start whose set-up has failed.
+    pub const SETUP_FAILED: &'static str = "setup_failed: ";
     /// Begins the cause of a failed start whose image the registry does not have or give.
     pub const UNUSABLE_IMAGE: &'static str = "unusable image: ";
 
@@ -113,6 +129,10 @@ impl Launch {
 
     pub(crate) fn port(&self) -> Option<u16> {
         self.env.get(Self::PORT)?.parse().ok()
+    }
+
+    pub fn has_setup(&self) -> bool {
+        self.env.contains_key(Self::SETUP)
     }
 
     pub(crate) fn has_check(&self) -> bool {

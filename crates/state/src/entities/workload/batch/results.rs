@@ -139,10 +139,12 @@ impl BatchJob {
         cause: Arc<str>,
         now: LogicalTime,
     ) {
-        // Every task has the same image and inputs, so neither a retry nor another task can start.
+        // Every task has the same image, set-up and inputs, so neither a retry nor another task can start.
         let lacks_input = self.launch().is_some_and(|launch| launch.lacks_input(&cause));
-        let none_can_start =
-            result == AttemptResult::NotStarted && (cause.contains(Launch::UNUSABLE_IMAGE) || lacks_input);
+        let lacks_setup =
+            self.launch().is_some_and(Launch::has_setup) && cause.contains(Launch::SETUP_FAILED);
+        let none_can_start = result == AttemptResult::NotStarted
+            && (cause.contains(Launch::UNUSABLE_IMAGE) || lacks_input || lacks_setup);
         if result == AttemptResult::NotStarted && task.failed_starts < FREE_FAILED_STARTS && !none_can_start {
             task.failed_starts += 1;
             return self.run_again(unit, task, None);
@@ -212,6 +214,7 @@ fn short_cause(reason: &EndReason) -> String {
             (_, Some(code)) => format!("exit status {code}"),
             _ => "an unknown exit status".to_owned(),
         },
+        EndReason::StartFailed(detail) if reason.is_failed_setup() => detail.to_string(),
         EndReason::StartFailed(detail) => format!("not started: {detail}"),
         _ => reason.cause().unwrap_or(reason.code()).to_owned(),
     }
