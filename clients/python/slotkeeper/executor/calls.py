@@ -21,6 +21,8 @@ from .script import load
 CHUNK_SECONDS, CHUNK_BYTES = 1.0, 1 << 20
 # Seconds for which calls wait for the present tasks, before the executor asks for more.
 PATIENCE = 0.25
+# Seconds without any outcome, after which each waiting call asks for a task, as a pool without workers needs to know.
+SILENCE_MAX = 2.0
 SHARED_CALLS_MIN = 4
 
 
@@ -133,8 +135,8 @@ class Calls:
             now = time.monotonic()
             if now - next(iter(self.waiting.values())).submitted_at < PATIENCE:
                 return 0
-            duration = max(self.duration, now - self.progress_at)
-            return math.ceil(len(self.waiting) * min(1.0, duration / SLOW_CALL))
+            share = 1.0 if now - self.progress_at > SILENCE_MAX else min(1.0, self.duration / SLOW_CALL)
+            return math.ceil(len(self.waiting) * share)
 
     def shared_parts(self, among: Iterable[Part] | None = None) -> set[Part]:
         """The parts of most open calls, which every task will probably need."""

@@ -63,6 +63,7 @@ class Channel:
 
     def receive(self, wait: float = LOG_WAIT) -> list[Record]:
         """The new records, which may be none even before `wait` has passed."""
+        wait = min(max(wait, 0), LOG_WAIT)
         had_ended, asked_at = self.has_ended.is_set(), time.monotonic()
         try:
             data = self._read(0 if had_ended else wait)

@@ -121,6 +121,7 @@ class Job:
 
         self.pool.current, self._calls.wake = self, self.wake.set
         self.pool.jobs.add(self)
+        self._calls.progress_at = time.monotonic()
         OwnThread(target=self._watch, args=[events, batch], daemon=True).start()
         OwnThread(target=self._run_in_turn, daemon=True).start()
         self.manager.start()

@@ -144,12 +144,11 @@ class Task:
         """Returns the number of finished calls, once the runner is done with the chunk."""
         finished, seconds, slow_at = 0, 0.0, math.inf
         while True:
-            is_watched = len(self.chunk) > 1 and slow_at < math.inf
-            records = self._channel.receive(max(0.0, slow_at - time.monotonic())) if is_watched else self._channel.receive()
+            records = self._channel.receive(slow_at - time.monotonic())
             if records:
                 slow_at = time.monotonic() + SLOW_CALL + CLOCK_MARGIN
-            elif is_watched and self._channel.silent_at >= slow_at:
-                self._calls.duration = max(self._calls.duration, SLOW_CALL)
+            elif self._channel.silent_at >= slow_at:
+                slow_at, self._calls.duration = math.inf, max(self._calls.duration, SLOW_CALL)
                 self._give_back(keep=1)
 
             for kind, *values in records:
