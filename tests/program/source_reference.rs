@@ -119,11 +119,11 @@ const KEYS: &[Section] = &[
     ("### `migrate`", &["api/src/framework/requirements.rs Migrate"]),
     (
         "## Flink files\n\n`flink apply` reads [this file](../flink/applications.md).",
-        &["cli/src/flink/file.rs File"],
+        &["cli/src/flink/file/keys.rs File"],
     ),
-    ("### `savepoints`", &["cli/src/flink/file.rs Savepoints"]),
-    ("### `restart`", &["cli/src/flink/file.rs Restart"]),
-    ("### `autoscale`", &["cli/src/flink/file.rs Scaling"]),
+    ("### `savepoints`", &["cli/src/flink/file/keys.rs Savepoints"]),
+    ("### `restart`", &["cli/src/flink/file/keys.rs Restart"]),
+    ("### `autoscale`", &["cli/src/flink/file/keys.rs Scaling"]),
     ("### `placement`", &["cli/src/flink/placement.rs Placement"]),
     (
         "## Queues\n\nEach queue in the file of [`queues apply`](../operating/queues.md) has these keys.",

@@ -61,6 +61,14 @@ fn only_a_changed_key_a_named_variable_or_a_fresh_job_builds_again() {
     site.prints("echo three >p/target");
     assert_eq!(run(""), "three");
 
+    // PowerShell's `>` writes UTF-16.
+    let list: Vec<u8> = "\u{feff}-r target\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(site.path("p/list.txt"), list).unwrap();
+    for version in ["four", "five"] {
+        site.prints(&format!("echo {version} >p/target"));
+        assert_eq!(run("--setup-key list.txt"), version);
+    }
+
     for version in ["1", "2"] {
         let setup = "--setup 'echo $VERSION >$SLOTKEEPER_SETUP_DIR/v'";
         let line = format!("sk run --env VERSION={version} {setup} -- sh -c 'cat $SLOTKEEPER_SETUP_DIR/v'");
@@ -140,7 +148,12 @@ fn the_cache_evicts_only_what_is_not_in_use() {
 #[test]
 fn a_wrong_set_up_is_refused_with_its_cause() {
     let (site, _agent) = site(&[]);
+    site.prints("printf 'setup: |\\n  exit 4\\n' >text.yaml; echo 'setup: {run: exit 5, key: [], fresh: true}' >whole.yaml");
+    site.prints("echo 'setup: {command: exit 6}' >wrong.yaml");
     for (options, cause) in [
+        ("--spec text.yaml", "exited with status 4"),
+        ("--spec whole.yaml", "exited with status 5"),
+        ("--spec wrong.yaml", "`run: COMMAND`"),
         ("--setup-key packages", "need `--setup COMMAND`"),
         ("--setup ' '", "its command is empty"),
         ("--setup true --setup-key ../packages", "no relative path inside"),

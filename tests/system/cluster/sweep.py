@@ -188,6 +188,7 @@ class Routes:
             "task": [0],
             "ended": ["true"],
             "stderr": ["true"],
+            "setup": ["true"],
             "task_status": ["waiting", "running"],
             "fields": self.document["components"]["schemas"]["BatchField"]["enum"],
         }

@@ -1,8 +1,8 @@
 //! Launchers: the agent has a supervisor run the process that an allocation names.
 //!
-//! `config` says what may run, and `plan` how. `start` has `inputs` fetch the files of the work, `setup` build
-//! its environment, and `process` pass it to a `supervisor`. `work_dir` has its files and its `journal`, which
-//! `results` serves and removes. The tasks of a batch can have one `shared_folder`.
+//! `config` says what may run, and `plan` how. `start` has `inputs` fetch the files of the work, `setup`
+//! build its environment, and `process` pass it to a `supervisor`. `work_dir` has its files and its
+//! `journal`, which `results` serves and removes. The tasks of a batch can have one `shared_folder`.
 //!
 //! `user` switches the Unix user, and `gpus` restricts work to its own cards. `images` pulls what a
 //! `container` runs. `replicas` checks services. `streams` serves `exec` and `port-forward`, and `metrics`

@@ -435,6 +435,7 @@ fn tell_failure(end: &EndedAllocation, context: &Context) {
     }
     let text = match (&end.exit, &end.reason_detail) {
         (Some(exit), _) => format!("{place} ended with {}\n{}", exit_text(exit), exit.stderr_tail),
+        (None, Some(detail)) if detail.starts_with(&end.reason) => format!("{place} ended: {detail}"),
         (None, Some(detail)) => format!("{place} ended: {}: {detail}", end_reason(end)),
         (None, None) => format!("{place} ended: {}", end_reason(end)),
     };

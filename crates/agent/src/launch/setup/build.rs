@@ -1,10 +1,10 @@
 //! Runs the command of a set-up in the slot of the work that needs it.
 //!
-//! To the supervisor, a build is a process with an id of its own. So it has the user, the limits, the container
-//! and the lease of the work, but leaves nothing in the work's directory.
+//! To the supervisor, a build is a process with an id of its own. So it has the user, the limits, the
+//! container and the lease of the work, but leaves nothing in the work's directory.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -224,25 +224,38 @@ fn exit_text(exit: &Exit) -> String {
     }
 }
 
-/// The last line that speaks of an error, or else the last one. pip ends with advice on its own version.
+/// The output from the last line that speaks of an error, or else its last line. The servers cut it short.
 fn error_line(dir: &AllocationDir) -> Option<String> {
     let tail = log_files::read(&dir.log(false), 0, Some(LAST_LINES), true).ok()?.data;
     let text = String::from_utf8_lossy(&tail);
-    let mut lines = text.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty());
+    // pip ends with a notice of its own version.
+    let is_relevant = |line: &&str| !line.is_empty() && !line.starts_with("[notice]");
+    let lines: Vec<_> = text.lines().map(str::trim).filter(is_relevant).collect();
 
-    let error = lines.clone().rfind(|line| line.to_lowercase().contains("error"));
-    Some(error.or_else(|| lines.next_back())?.chars().filter(|c| !c.is_control()).take(200).collect())
+    let error = lines.iter().rposition(|line| line.to_lowercase().contains("error"));
+    let first = error.or(lines.len().checked_sub(1))?;
+    Some(
+        lines[first..].join(" ").replace('\r', "\\r").chars().filter(|c| !c.is_control()).take(300).collect(),
+    )
 }
 
 /// Gives the allocation the directory that the supervisor would have created. Blocks.
 fn record_unstarted(dir: &AllocationDir, allocation: &serde_json::Value, log: &Path) -> io::Result<()> {
-    let note = "slotkeeper: the set-up has not succeeded; `slotkeeper logs --setup` prints its output";
     dir.create()?;
     dir.mark_prepared(allocation, &Processes::default(), None)?;
-    dir.mark_exited(End::NotStarted(note.to_owned()), EndDetails::default())?;
+    dir.mark_exited(End::NotStarted("the set-up has not succeeded".to_owned()), EndDetails::default())?;
 
     log_files::create(&dir.log(false))?;
-    io::Write::write_all(&mut log_files::create(&dir.log(true))?, format!("{note}\n").as_bytes())?;
+    let mut stderr = log_files::create(&dir.log(true))?;
+    // `run` prints the output itself.
+    if allocation["task"]["batch"] != false {
+        let job = allocation["job_id"].as_str().unwrap_or_default();
+        writeln!(
+            stderr,
+            "slotkeeper: the set-up has not succeeded; `slotkeeper logs {job} --setup` prints its output"
+        )?;
+    }
+
     // Work that has only waited for a build has no output.
     if log.exists() { fs::hard_link(log, dir.setup_log()) } else { Ok(()) }
 }

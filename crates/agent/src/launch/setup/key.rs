@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use slotkeeper_api::workload::setup::Setup;
 use slotkeeper_api::workload::work_files::normalized;
+use slotkeeper_base::files::decode_text;
 
 use super::SetupError;
 use crate::launch::inputs::start_file::StartFile;
@@ -16,7 +17,7 @@ use crate::launch::supervisor::unpack::{HEADERS_BYTES_MAX, open_archive};
 const USUAL_FILES: [&str; 3] = ["requirements.txt", "pyproject.toml", "uv.lock"];
 /// Lists of packages and scripts, which can name further files and variables.
 const TEXT_EXTENSIONS: [&str; 3] = ["txt", "in", "sh"];
-const TEXT_BYTES_MAX: u64 = 64 << 10;
+const TEXT_BYTES_MAX: u64 = 1 << 20;
 /// How many texts in a row can name each other. Each costs one pass over the folder.
 const PASSES_MAX: usize = 8;
 
@@ -24,7 +25,7 @@ const PASSES_MAX: usize = 8;
 #[derive(Clone)]
 pub(super) struct Key {
     pub(super) hash: blake3::Hash,
-    /// The names in the command and in the texts, any of which may be a variable.
+    /// The variables that the command and the texts name.
     pub(super) names: BTreeSet<String>,
 }
 
@@ -117,6 +118,10 @@ impl Found {
                 found.texts.insert(path, String::from_utf8_lossy(&target).into_owned());
             } else {
                 found.add(&path, entry)?;
+                // A folder can have many texts that are only data.
+                if !paths.contains(&path) {
+                    found.texts.remove(&path);
+                }
             }
         }
         Ok(found)
@@ -127,8 +132,15 @@ impl Found {
         content.by_ref().take(TEXT_BYTES_MAX).read_to_end(&mut start)?;
         io::copy(&mut content, self.contents.entry(path.to_owned()).or_default().update(&start))?;
 
+        let text = || decode_text(&start).unwrap_or_default();
         if TEXT_EXTENSIONS.iter().any(|extension| path.extension() == Some(extension.as_ref())) {
-            self.texts.insert(path.to_owned(), String::from_utf8_lossy(&start).into_owned());
+            self.texts.insert(path.to_owned(), text().into_owned());
+        } else if path.ends_with("pyproject.toml") {
+            // Its other lines name the job's own code, which is no part of the environment.
+            let text = text();
+            let local_packages: Vec<_> =
+                text.lines().filter(|line| line.contains("{ path") || line.contains("{path")).collect();
+            self.texts.insert(path.to_owned(), local_packages.join("\n"));
         }
         Ok(())
     }
@@ -183,6 +195,9 @@ mod tests {
         assert_eq!(key_files(". env/activate && pip install -r lists/dev.txt", &[], &files), of_lists);
         assert_eq!(key_files("cat main.py", &["./lists/dev.txt"], &files), of_lists);
         assert_eq!(key_files("pip install wheels/*.whl", &[], &files), ["wheels/a.whl"]);
+        let project =
+            [("pyproject.toml", "name = 'app'\nlib = { path = 'lib' }"), ("app/a.py", ""), ("lib/a.py", "")];
+        assert_eq!(key_files("uv sync", &[], &project), ["pyproject.toml", "lib/a.py"]);
         for whole in ["pip install --no-deps '.[gpu]'", "uv sync --no-editable"] {
             assert_eq!(key_files(whole, &[], &files).len(), files.len(), "{whole}");
         }

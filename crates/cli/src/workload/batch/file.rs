@@ -18,6 +18,7 @@ use slotkeeper_api::workload::launch::OnDisconnect;
 use slotkeeper_api::workload::launch_terms::LaunchTerms;
 use slotkeeper_api::workload::notifications::{NotifyEvent, UnknownEvent};
 use slotkeeper_api::workload::services::{HealthCheck, Port};
+use slotkeeper_api::workload::setup::Setup;
 use slotkeeper_server::values;
 
 use super::submission::Submission;
@@ -139,8 +140,9 @@ struct File {
     visible_to: Option<Vec<QueueName>>,
     /// How the replicas of a service are replaced.
     migrate: Option<Migrate>,
-    /// A [set-up step](../guides/batch.md#packages), which builds an environment once on each machine.
-    setup: Option<slotkeeper_api::workload::setup::Setup>,
+    /// A [set-up step](../guides/batch.md#packages), which builds an environment once on each machine: a command, or
+    /// `run` with `key` and `fresh`.
+    setup: Option<SetupKeys>,
 }
 
 #[derive(Deserialize)]
@@ -164,6 +166,25 @@ struct Devices(#[serde(deserialize_with = "slotkeeper_api::unique_map")] DeviceR
 #[derive(Default, Deserialize)]
 #[serde(transparent)]
 struct Variables(#[serde(deserialize_with = "slotkeeper_api::unique_map")] BTreeMap<String, String>);
+
+#[derive(Deserialize)]
+#[serde(
+    untagged,
+    expecting = "expected a command, or `run: COMMAND` with at most `key: [FILE]` and `fresh: true`"
+)]
+enum SetupKeys {
+    Command(String),
+    Whole(Setup),
+}
+
+impl From<SetupKeys> for Setup {
+    fn from(keys: SetupKeys) -> Self {
+        match keys {
+            SetupKeys::Command(run) => Self { run, ..Self::default() },
+            SetupKeys::Whole(setup) => setup,
+        }
+    }
+}
 
 /// A list of events, or a text as `--notify` takes it.
 #[derive(Default, Deserialize)]
@@ -310,7 +331,7 @@ fn request_of(file: File) -> slotkeeper_api::workload::batches::BatchRequest {
     request.health = file.health;
     request.visible_to = file.visible_to.unwrap_or_default();
     request.migrate = file.migrate;
-    request.setup = file.setup;
+    request.setup = file.setup.map(Setup::from);
     request
 }
 
