@@ -117,3 +117,21 @@ fn failures_among_many_jobs_are_reported_in_order_and_stop_no_other_job() {
     }
     assert_eq!(site.prints("sk slurm squeue -h -o %i"), "1");
 }
+
+#[test]
+fn sacct_lists_the_same_jobs_when_its_server_is_slow() {
+    let site = Site::on_one_server("slots = 1", &[]);
+    let _agent = site.commands_agent("w");
+    site.prints("sk submit --wait -- true");
+    let end = site.prints("sk slurm sacct -nXP -j 1 -o End");
+
+    let now = std::time::Instant::now();
+    site.cluster.signal(rustix::process::Signal::STOP);
+    let listed = std::thread::scope(|scope| {
+        let listing = scope.spawn(|| site.prints(&format!("sk slurm sacct -nXP -S {end} -o JobID")));
+        until("the server has stood still for 3 s", || now.elapsed().as_secs() >= 3);
+        site.cluster.signal(rustix::process::Signal::CONT);
+        listing.join().unwrap()
+    });
+    assert_eq!(listed, "1");
+}

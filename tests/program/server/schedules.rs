@@ -143,7 +143,11 @@ fn the_time_limits_of_a_queue_reach_submit_run_retry_and_slurm() {
     site.refuses("sk run -- sleep 600", "time limit");
     site.prints("sk jobs retry hangs --time 2s");
     site.refuses("sk wait job hangs", "`slotkeeper jobs retry hangs --time 4s`");
-    assert_eq!(site.prints("sk slurm sacct -nXP -o JobID,Timelimit | grep hangs"), "hangs|00:00:02");
+    // Without `-S`, the list begins at midnight, which may pass during this test.
+    assert_eq!(
+        site.prints("sk slurm sacct -nXP -S now-1days -o JobID,Timelimit | grep hangs"),
+        "hangs|00:00:02"
+    );
     for command in [
         "submit --time 2h -- true",
         "run --time 2h -- true",

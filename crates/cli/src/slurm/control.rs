@@ -17,7 +17,7 @@ use tokio::signal::unix::SignalKind;
 
 use super::getopt::{Grammar, ParsedOptions, unsupported};
 use super::query::fields::{Field, Style};
-use super::query::jobs::{ALWAYS_SECONDS, ENDED_SECONDS, Row, State};
+use super::query::jobs::{ALWAYS, ENDED_SECONDS, RECENTLY, Row, State};
 use super::query::selection::{Selection, job_names};
 use super::query::sinfo::{node_records, partition_records};
 use super::{Cluster, SLURM_VERSION, UNKNOWN_JOB, refused, say, show};
@@ -229,7 +229,7 @@ pub(super) async fn scontrol(arguments: &[String], cluster: &Cluster) -> Result<
         return Err(unsupported(&format!("`scontrol {verb}`; show, hold, release, requeue and update work")));
     }
     let context = cluster.context()?;
-    let mut rows = named_rows(&ids_in(rest), ALWAYS_SECONDS, context).await?;
+    let mut rows = named_rows(&ids_in(rest), context).await?;
     if verb == "requeue" {
         ignore_sigterm_if_own_job_is_among(&rows)?;
         return Ok(for_each(&rows, one_by_one, context, async |row| requeue(row, context).await).await);
@@ -270,7 +270,7 @@ async fn update(words: &[String], context: &Context) -> Result<ExitCode, Failure
         return Err(unsupported("changing the time limit of one task of an array"));
     }
 
-    let mut rows = named_rows(&ids, ALWAYS_SECONDS, context).await?;
+    let mut rows = named_rows(&ids, context).await?;
     rows.dedup_by(|a, b| a.job.listed.job_id == b.job.listed.job_id);
     let set = async |row: &Row| {
         let ms = match (sign, row.job.listed.max_duration) {
@@ -286,9 +286,8 @@ async fn update(words: &[String], context: &Context) -> Result<ExitCode, Failure
     Ok(for_each(&rows, by_state, context, set).await)
 }
 
-async fn named_rows(ids: &[String], ended_seconds: u64, context: &Context) -> Result<Vec<Row>, Failure> {
-    let selection =
-        Selection { ids: job_names(ids)?, ended_seconds: Some(ended_seconds), ..Selection::default() };
+async fn named_rows(ids: &[String], context: &Context) -> Result<Vec<Row>, Failure> {
+    let selection = Selection { ids: job_names(ids)?, ended_since: Some(ALWAYS), ..Selection::default() };
     let rows = if ids.is_empty() { Vec::new() } else { selection.rows(context).await? };
     let known: BTreeSet<_> = rows.iter().map(|row| row.job.listed.job_id.as_str()).collect();
     if ids.is_empty() || !selection.ids.iter().all(|id| known.contains(id.job.as_str())) {
@@ -366,13 +365,11 @@ fn configuration() -> String {
 async fn job_records(id: Option<&str>, context: &Context) -> Result<Vec<Vec<String>>, Failure> {
     let rows = match id {
         Some(id) => {
-            let mut rows = named_rows(&[id.to_owned()], ALWAYS_SECONDS, context).await?;
+            let mut rows = named_rows(&[id.to_owned()], context).await?;
             super::query::starts::add_expected_starts(&mut rows, context).await;
             rows
         }
-        None => {
-            Selection { ended_seconds: Some(ENDED_SECONDS), ..Selection::default() }.rows(context).await?
-        }
+        None => Selection { ended_since: Some(RECENTLY), ..Selection::default() }.rows(context).await?,
     };
     let mut records = Vec::new();
     for row in &rows {

@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use slotkeeper_api::moment::Moment;
+use slotkeeper_api::units::DurationText;
 use slotkeeper_api::workload::attempts::{Attempt, AttemptOutcome};
 use slotkeeper_api::workload::batches::{BatchStatus, BatchTask};
 use slotkeeper_api::workload::job_options::TaskIndexes;
@@ -18,8 +20,9 @@ use crate::failure::Failure;
 
 /// How long `squeue` and `scontrol` know a job after its end.
 pub(in crate::slurm) const ENDED_SECONDS: u64 = 300;
+pub(in crate::slurm) const RECENTLY: Moment = Moment::Ago(DurationText { ms: ENDED_SECONDS * 1000 });
 /// The longest that the cluster keeps a job.
-pub(in crate::slurm) const ALWAYS_SECONDS: u64 = 3650 * 86_400;
+pub(in crate::slurm) const ALWAYS: Moment = Moment::Ago(DurationText { ms: 3650 * 86_400_000 });
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::slurm) enum State {

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use slotkeeper_api::moment::Moment;
+use slotkeeper_api::units::Timestamp;
 use slotkeeper_slurm_daemon::text;
 use slotkeeper_slurm_daemon::text::JobName;
 
 use super::super::getopt::{Grammar, ParsedOptions, invalid, unsupported};
 use super::super::{Cluster, show};
 use super::fields::{Field, Style, in_unit};
-use super::jobs::{ALWAYS_SECONDS, Row, State};
+use super::jobs::{ALWAYS, Row, State};
 use super::selection::{Selection, Users};
 use super::steps;
 use crate::failure::{Failure, list_despite_lost_files};
@@ -267,9 +269,9 @@ async fn rows(given: &ParsedOptions, cluster: &Cluster, skips_lost: bool) -> Res
     let states = State::of_option(given, "state")?;
     let mut selection = Selection::of_options(given, &ids)?;
     selection.skips_lost = skips_lost;
-    // A second more, for the clocks of the servers.
-    selection.ended_seconds =
-        Some(since.map_or(ALWAYS_SECONDS, |since| now.saturating_sub(since) + 1).min(ALWAYS_SECONDS));
+    // A duration would count from the time at which a slow server reads it.
+    let date = |seconds: u64| Moment::At(Timestamp { unix_ms: seconds.saturating_mul(1000) });
+    selection.ended_since = Some(since.map_or(ALWAYS, date));
     if ids.is_empty() && !given.has("user") && !given.has("allusers") && !rustix::process::getuid().is_root()
     {
         selection.users = Users::caller();

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use slotkeeper_api::ids::{Name, QueueName};
+use slotkeeper_api::moment::Moment;
 use slotkeeper_api::workload::batches::{BatchStatus, BatchTask};
 use slotkeeper_api::workload::listings::{BatchField, BatchFields, JOB_IDS_MAX, ListedBatch};
 use slotkeeper_base::terminal::printable;
@@ -11,7 +12,7 @@ use slotkeeper_slurm_daemon::text::{self, JobName};
 
 use super::super::getopt::ParsedOptions;
 use super::super::refused;
-use super::jobs::{ALWAYS_SECONDS, Job, Row, State};
+use super::jobs::{ALWAYS, Job, Row, State};
 use crate::context::Context;
 use crate::failure::Failure;
 
@@ -61,8 +62,8 @@ pub(in crate::slurm) struct Selection {
     pub(in crate::slurm) users: Users,
     pub(in crate::slurm) partitions: Vec<String>,
     pub(in crate::slurm) machines: Vec<String>,
-    /// Also the jobs that have ended at most this many seconds ago.
-    pub(in crate::slurm) ended_seconds: Option<u64>,
+    /// Also the jobs that have ended since then.
+    pub(in crate::slurm) ended_since: Option<Moment>,
     /// The states that matter. It may leave out the jobs and tasks in other states.
     pub(in crate::slurm) states: Vec<State>,
     /// The members of each batch that the command reads, beside [`ROW_FIELDS`]. `None` fetches all.
@@ -83,7 +84,7 @@ impl Selection {
     pub(in crate::slurm) fn of_job(id: &str) -> Self {
         Self {
             ids: vec![JobName { job: id.to_owned(), tasks: None }],
-            ended_seconds: Some(ALWAYS_SECONDS),
+            ended_since: Some(ALWAYS),
             ..Self::default()
         }
     }
@@ -100,7 +101,7 @@ impl Selection {
             },
             partitions: given.list("partition"),
             machines: super::super::submit::demand::hosts(given, "nodelist")?,
-            ended_seconds: None,
+            ended_since: None,
             states: Vec::new(),
             fields: None,
             skips_lost: false,
@@ -115,8 +116,7 @@ impl Selection {
         }
 
         let (owners, has_tokens) = self.users.owners(context).await?;
-        let mut common: Vec<_> =
-            self.ended_seconds.iter().map(|seconds| ("since", format!("{seconds}s"))).collect();
+        let mut common: Vec<_> = self.ended_since.iter().map(|since| ("since", since.to_string())).collect();
         if self.skips_lost {
             common.push(("skip_lost", "true".to_owned()));
         }
@@ -204,7 +204,7 @@ impl Selection {
     /// The statuses that the server selects an array's tasks by, in the order of a task's life. `None` for
     /// all.
     fn statuses_of(&self, job: &Job) -> Option<Vec<BatchStatus>> {
-        let is_only_open = self.ended_seconds.is_none() && job.listed.ended_at.is_none();
+        let is_only_open = self.ended_since.is_none() && job.listed.ended_at.is_none();
         if self.states.is_empty() {
             return is_only_open.then(|| vec![BatchStatus::Waiting, BatchStatus::Running]);
         }

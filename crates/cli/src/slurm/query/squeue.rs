@@ -9,7 +9,7 @@ use super::super::getopt::{Grammar, unsupported};
 use super::super::{Cluster, UNKNOWN_JOB, refused, show};
 use super::fields::{Field, Style, in_unit};
 use super::format::{Entry, Format, entry};
-use super::jobs::{ENDED_SECONDS, Row, State};
+use super::jobs::{RECENTLY, Row, State};
 use super::selection::Selection;
 use crate::failure::Failure;
 
@@ -176,7 +176,7 @@ pub(in crate::slurm) async fn run(arguments: &[String], cluster: &Cluster) -> Re
     let keys = sort_keys(given.get("sort").unwrap_or("P,t,-p"))?;
     let used = format.fields().chain(keys.iter().map(|key| key.field));
     let selection = Selection {
-        ended_seconds: needs_ended.then_some(ENDED_SECONDS),
+        ended_since: needs_ended.then_some(RECENTLY),
         states: states.clone(),
         fields: Some(used.flat_map(Field::sources).copied().collect()),
         ..Selection::of_options(&given, &ids)?
@@ -185,8 +185,7 @@ pub(in crate::slurm) async fn run(arguments: &[String], cluster: &Cluster) -> Re
     let context = cluster.context()?;
     let mut rows = selection.rows(context).await?;
     if rows.is_empty() && ids.len() == 1 {
-        let only_id =
-            Selection { ids: selection.ids, ended_seconds: Some(ENDED_SECONDS), ..Selection::default() };
+        let only_id = Selection { ids: selection.ids, ended_since: Some(RECENTLY), ..Selection::default() };
         if only_id.jobs(context).await?.is_empty() {
             return Err(refused(UNKNOWN_JOB));
         }
