@@ -79,6 +79,7 @@ class OptionalAttemptMembers(TypedDict, total=False):
     granted: Size
     pulling: bool
     setting_up: bool
+    time_limit_at: str
 
 
 class Attempt(OptionalAttemptMembers):

@@ -8,8 +8,9 @@ mod years;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 use slotkeeper_testkit::wait::Polling;
@@ -23,6 +24,10 @@ fn until(what: &str, mut holds: impl FnMut() -> bool) {
     while !holds() {
         polling.pause_blocking(|| format!("still not so: {what}"));
     }
+}
+
+fn seconds() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
 struct Site {
@@ -89,16 +94,21 @@ impl Site {
         command
     }
 
+    /// The default timeout gives each of five servers only 2 s, which a busy machine exceeds.
+    fn output(&self, name: &str, line: &str) -> Output {
+        self.command(name, line, None).env("SLOTKEEPER_TIMEOUT", "60s").output().unwrap()
+    }
+
     #[track_caller]
     fn run(&self, name: &str, line: &str) -> String {
-        let output = self.command(name, line, None).output().unwrap();
+        let output = self.output(name, line);
         assert!(output.status.success(), "{name}: {line}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
     /// `Null` if the command fails.
     fn json(&self, name: &str, line: &str) -> Value {
-        let output = self.command(name, &format!("{line} -o json"), None).output().unwrap();
+        let output = self.output(name, &format!("{line} -o json"));
         serde_json::from_slice(&output.stdout).unwrap_or_default()
     }
 

@@ -2,12 +2,22 @@
 
 use std::fs;
 
-use super::{Site, until};
+use super::{Site, seconds, until};
+
+/// The leader may correct the date between two commands, which moves both times.
+#[track_caller]
+fn assert_next_job_is_expected_at_the_end_of_the_first(site: &Site) {
+    let end = "slurm squeue -h -j 1 -o %e";
+    let [before, start, after] =
+        [end, "slurm squeue -h --start -o %S", end].map(|line| site.run("alice", line));
+    assert!(start != "N/A" && (start == before || start == after), "{start} for {before} and {after}");
+}
 
 #[test]
 fn a_script_runs_once_and_its_step_on_both_workers_outlasts_the_leader() {
     let mut site = Site::found("");
     site.add_servers(&[2, 3]);
+    site.wait_for_voters(&[1, 2, 3]);
     let invitation = site.run("admin", "invite worker");
     site.start_worker("w1", Some(&invitation));
     site.start_worker("w2", Some(&invitation));
@@ -25,16 +35,35 @@ fn a_script_runs_once_and_its_step_on_both_workers_outlasts_the_leader() {
     site.run("alice", "slurm scontrol update job 1 TimeLimit+=30");
     assert_eq!(site.run("alice", "slurm squeue -h -j 1 -o %l"), "1:30:00");
     site.run("alice", "slurm sbatch -N2 --exclusive --wrap true");
-    assert_eq!(
-        site.run("alice", "slurm squeue -h --start -o %S"),
-        site.run("alice", "slurm squeue -h -j 1 -o %e")
-    );
+    assert_next_job_is_expected_at_the_end_of_the_first(&site);
     site.run("alice", "slurm scancel 2");
     fs::write(home.join("go"), "").unwrap();
     until("it has ended", || site.run("alice", "slurm sacct -XnP -j 1 -o State,ExitCode") == "FAILED|3:0");
     assert_eq!(fs::read_to_string(home.join("out")).unwrap(), "once\n0: w1\n1: w2\n");
     assert_eq!(site.run("alice", "slurm srun -N2 echo both"), "both\nboth");
     assert_eq!(site.run("alice", "slurm sacct -XnP -j 3 -o State"), "COMPLETED");
+}
+
+#[test]
+fn the_end_of_a_job_moves_by_the_time_in_which_no_server_ran() {
+    let mut site = Site::found("");
+    site.run("admin", "settings set keep_for=5m");
+    site.start_worker("w1", Some(&site.run("admin", "invite worker")));
+    site.add_user("alice");
+    site.run("alice", "slurm sbatch --exclusive -t 60 --wrap 'touch on; sleep 300'");
+    site.run("alice", "slurm sbatch --exclusive --wrap true");
+    until("the first job runs", || site.home("alice").join("on").exists());
+    let end = site.run("alice", "slurm squeue -h -j 1 -o %e");
+
+    site.kill("s1");
+    let off_at = seconds();
+    until("the server was off for 2 s", || seconds() > off_at + 2);
+    site.start_server(1, "", None);
+    assert!(site.run("alice", "slurm squeue -h -j 1 -o %e") > end);
+    assert_next_job_is_expected_at_the_end_of_the_first(&site);
+
+    site.run("alice", "slurm scancel 1 2");
+    until("both jobs are gone", || site.run("alice", "slurm squeue -h").is_empty());
 }
 
 #[test]

@@ -1,16 +1,11 @@
 //! What happens to an invited cluster over the years, with lifetimes of seconds.
 
 use std::fs;
-use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::{Site, until};
+use super::{Site, seconds, until};
 
 const TTL_SECONDS: u64 = 8;
 const OPTIONS: &str = "--credential-ttl 8s";
-
-fn seconds() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
-}
 
 #[test]
 fn a_batch_outlasts_renewals_a_long_absence_and_the_replacement_of_every_server() {
@@ -47,7 +42,10 @@ fn a_batch_outlasts_renewals_a_long_absence_and_the_replacement_of_every_server(
     site.start_server(2, "", None);
     site.start_worker("w2", None);
     site.wait_for_voters(&[2, 3, 4]);
-    assert!(site.tokens_of("w1").iter().all(|token| !earlier.contains(token)));
+    until("the running worker has replaced its tokens", || {
+        let tokens = site.tokens_of("w1");
+        !tokens.is_empty() && tokens.iter().all(|token| !earlier.contains(token))
+    });
 
     site.add_servers(&[5, 6]);
     site.wait_for_voters(&[2, 3, 4, 5, 6]);
@@ -57,6 +55,13 @@ fn a_batch_outlasts_renewals_a_long_absence_and_the_replacement_of_every_server(
         site.kill(&format!("s{server}"));
     }
     site.wait_for_voters(&[4, 5, 6]);
+    // A worker that has missed the whole replacement cannot find the cluster again.
+    for worker in ["w1", "w2"] {
+        let list = format!(".local/state/slotkeeper/agent-{worker}/credentials/servers");
+        until("the worker knows the new servers", || {
+            fs::read_to_string(site.home(worker).join(&list)).unwrap().contains(&site.address(6))
+        });
+    }
     site.kill("s4");
     fs::write(&end, "").unwrap();
     site.run("alice", &format!("wait job {job} --timeout 60s"));

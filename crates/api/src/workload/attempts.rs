@@ -32,6 +32,10 @@ pub struct Attempt {
     /// When the cluster learned of its end.
     #[schema(value_type = Option<String>, format = DateTime)]
     pub ended_at: Option<Timestamp>,
+    /// When it will reach its time limit, while it runs. Time in which all servers were down does not count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub time_limit_at: Option<Timestamp>,
     /// Why it has ended, for example `exited`, `max_duration`, `preempted` or `task_manager_lost`.
     pub cause: Option<String>,
     /// The exit status of its first process, if that is known.

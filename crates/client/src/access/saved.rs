@@ -18,6 +18,7 @@ use crate::{Client, ClientError, Credentials, CredentialsError, read_token};
 
 /// How often a running program asks for the members.
 pub const FOLLOW_INTERVAL: Duration = Duration::from_secs(3);
+/// Until a server has answered. A command that needs no cluster must not wait long for one.
 const FOLLOW_DEADLINE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone)]
@@ -135,7 +136,8 @@ impl SavedCluster {
     /// Makes `client` and this folder name the present members.
     pub async fn follow_once(&self, client: &Client) -> Result<(), ClientError> {
         let request = Request::new(Method::Get, Target::new(&["v1", "cluster", "servers"])?);
-        let reader = client.with_deadline(FOLLOW_DEADLINE);
+        let has_reached_cluster = client.observed_revision() > 0;
+        let reader = if has_reached_cluster { client.clone() } else { client.with_deadline(FOLLOW_DEADLINE) };
         let ClusterServers { servers } = reader.with_stale_reads().call(request.clone()).await?;
         self.save_preferred(client).await;
         if self.is_fixed() {

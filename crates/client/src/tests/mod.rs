@@ -15,6 +15,7 @@ use slotkeeper_api::framework::allocations::SlotRequest;
 use slotkeeper_api::workload::jobs::PutJob;
 use slotkeeper_testkit::scripted_server::{Asked, Reply, ScriptedServer};
 
+use crate::access::saved::SavedCluster;
 use crate::{Client, ClientDeps, ClientError, ClientOptions, Failure};
 
 /// Randomness that counts from 0: the first server is the first of the list, and keys differ.
@@ -211,6 +212,21 @@ async fn a_server_that_hangs_is_left_for_the_next_one() {
     client.put_job("j", &PutJob::default()).await.unwrap();
     assert_eq!(hanging.asked().len(), 1);
     assert_eq!(serving.asked().len(), 2);
+}
+
+#[tokio::test]
+async fn a_context_learns_the_members_of_a_slow_cluster() {
+    let prompt = Reply::WithHeaders(200, job(), vec![("slotkeeper-revision", "1".to_owned())]);
+    let members = Reply::ok(json!({"servers": ["127.0.0.1:1"]}));
+    let late = Reply::After(Duration::from_millis(2_100), Box::new(members.clone()));
+    let server = ScriptedServer::start(in_turn(vec![prompt, late, members])).await;
+    let client = Client::new(ClientOptions::new([server.url()]), deps()).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let saved = SavedCluster(folder.path().to_owned());
+
+    client.job("j").await.unwrap();
+    saved.follow_once(&client).await.unwrap();
+    assert_eq!(saved.servers().unwrap(), ["127.0.0.1:1"]);
 }
 
 #[tokio::test]

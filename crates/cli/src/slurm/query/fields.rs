@@ -304,8 +304,11 @@ impl Row {
         let duration = |seconds| text::duration_text(seconds, style == Style::Squeue);
         let unknown = if style == Style::Squeue { "N/A" } else { "Unknown" };
         let date = |seconds: Option<u64>| seconds.map_or_else(|| unknown.to_owned(), text::date_text);
-        let expected_end =
-            || (style != Style::Sacct).then_some(self.start().or(self.expected_start)? + self.limit()?);
+        let limit_at = self.attempt.as_ref().and_then(|own| own.time_limit_at).map(|at| at.unix_ms / 1000);
+        let expected_end = || {
+            let end = limit_at.or_else(|| Some(self.start().or(self.expected_start)? + self.limit()?));
+            end.filter(|_| style != Style::Sacct)
+        };
         let limited =
             |used| self.limit().map_or("UNLIMITED".to_owned(), |limit| duration(limit.saturating_sub(used)));
         match field {
@@ -321,7 +324,10 @@ impl Row {
                 ms => ms.map(|ms| duration(ms / 1000)).unwrap_or_default(),
             },
             Field::Waited => duration(self.waited()),
-            Field::Left => limited(self.elapsed()),
+            Field::Left => match limit_at {
+                Some(end) => duration(end.saturating_sub(text::now())),
+                None => limited(self.elapsed()),
+            },
             _ => limited(0),
         }
     }

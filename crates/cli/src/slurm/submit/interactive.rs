@@ -22,8 +22,6 @@ use crate::context::Context;
 use crate::failure::Failure;
 
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How long the owner waits for the cluster to record the end, so that `sacct` shows it at once.
-const RECORD_WAIT: Duration = Duration::from_secs(5);
 
 pub(in crate::slurm) struct OwnedJob {
     pub(in crate::slurm) id: String,
@@ -64,13 +62,14 @@ impl OwnedJob {
         reached
     }
 
+    /// Waits for the cluster to record the end, so that `sacct` shows it at once.
     pub(in crate::slurm) async fn finish(mut self, status: Status, context: &Context) {
         let recorded = async {
             self.link.send(Message::Finish(status)).await;
             let _it_may_have_ended = self.link.answer().await;
             context.client.wait_for_batch(&self.id, |_| {}).await
         };
-        let _it_ends_without_its_owner = tokio::time::timeout(RECORD_WAIT, recorded).await;
+        let _it_ends_without_its_owner = tokio::time::timeout(context.deadline, recorded).await;
     }
 }
 
