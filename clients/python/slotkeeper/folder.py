@@ -5,11 +5,14 @@ The archive has no times and no owners, so equal content gives equal chunks. The
 
 from __future__ import annotations
 
+import copy
 import json
 import logging
 import os
 import stat
 import tarfile
+import tempfile
+import weakref
 import zlib
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
@@ -52,6 +55,8 @@ class Folder:
         self._withheld: list[str] = []
         self._times_ns: dict[str, int] = {}
         self._added: dict[str, Path] = {}
+        # The offset and the size of each entry's part of the tar stream in the file of `freeze`.
+        self._frozen: dict[str, tuple[int, int]] = {}
         # As for git, the files above the folder count only within a repository.
         self._is_in_repository = any((above / ".git").exists() for above in (self._top, *self._top.parents))
         rules = Rules(global_rules(self._top))
@@ -60,6 +65,7 @@ class Folder:
         self.entries = list(islice(self._list("", rules), DIR_ENTRIES_MAX + 1))
         self._size = sum(entry.size for entry in self.entries)
         self._check_size()
+        self._outer_links = [entry.path for entry in self.entries if stat.S_ISLNK(entry.mode) and self._leads_out(entry.path)]
         if self._withheld:
             logging.getLogger("slotkeeper").warning("`dir` leaves out Slotkeeper's credentials: %s", named(self._withheld))
         if self._ignored:
@@ -87,13 +93,23 @@ class Folder:
             if stat.S_ISDIR(found.st_mode):
                 yield from self._list(f"{prefix}{name}/", rules.for_child(source))
 
-    def add(self, file: Path) -> None:
-        """Sends a file from elsewhere to the store as if it were at the top of the folder."""
-        found = file.stat()
-        self._added[file.name], self._times_ns[file.name] = file, found.st_mtime_ns
-        self.entries.append(Entry(file.name, found.st_mode, found.st_size))
-        self._size += found.st_size
-        self._check_size()
+    def freeze(self) -> None:
+        """Copies the content into a file without a name, so that all later uploads are equal."""
+        self._copy = tempfile.TemporaryFile()  # noqa: SIM115
+        weakref.finalize(self, self._copy.close).atexit = False
+        for entry in self.entries:
+            offset = self._copy.tell()
+            self._copy.writelines(self._pieces(entry))
+            self._frozen[entry.path] = (offset, self._copy.tell() - offset)
+
+    def with_file(self, file: Path) -> Folder:
+        """A folder that also sends a file from elsewhere to the store, as if it were at the top."""
+        found, folder = file.stat(), copy.copy(self)
+        folder._added, folder._times_ns = {file.name: file}, {**self._times_ns, file.name: found.st_mtime_ns}
+        folder.entries = [*self.entries, Entry(file.name, found.st_mode, found.st_size)]
+        folder._size += found.st_size
+        folder._check_size()
+        return folder
 
     def source(self, path: PurePosixPath) -> Path | None:
         """The local file that is sent as `path`."""
@@ -128,8 +144,8 @@ class Folder:
     def doubts(self) -> Iterator[str]:
         if self._skipped:
             yield f"`dir` leaves out sockets, pipes and devices: {named(self._skipped)}"
-        if links := [entry.path for entry in self.entries if stat.S_ISLNK(entry.mode) and self._leads_out(entry.path)]:
-            yield f"`dir` has links that lead out of it: {named(links)}"
+        if self._outer_links:
+            yield f"`dir` has links that lead out of it: {named(self._outer_links)}"
 
     def _leads_out(self, path: str) -> bool:
         link = self._top / path
@@ -172,6 +188,12 @@ class Folder:
         yield from cut(bytearray(json.dumps(attributes).encode()), 1)
 
     def _pieces(self, entry: Entry) -> Iterator[bytes]:
+        if entry.path in self._frozen:
+            offset, size = self._frozen[entry.path]
+            self._copy.seek(offset)
+            yield from (self._copy.read(min(left, CHUNK_BYTES_MAX)) for left in range(size, 0, -CHUNK_BYTES_MAX))
+            return
+
         source = self._added.get(entry.path) or self._top / entry.path
         header = tarfile.TarInfo(entry.path)
         header.mode = 0o755 if entry.mode & stat.S_IXUSR else 0o644

@@ -150,6 +150,71 @@ PROGRAMS = {
         """,
         "[1, (20, {'table': 'open'}, 'loaded', 2), 3] None 0\nTrue",
     ),
+    "a task keeps its own values": Program(
+        """
+        import functools, pools
+        BUFFER, RATE = [], 1
+        class Model:
+            loaded, scale = [], 1
+            def load(self): return self.loaded.append(0) or len(self.loaded)
+        @functools.lru_cache(maxsize=None)
+        def square(number): return number * number
+        def work(number, seen=[]):
+            BUFFER.append(square(2)), seen.append(RATE)
+            return len(BUFFER), len(seen), Model().load(), square.cache_info().hits
+        def look(model): return len(BUFFER), len(model.loaded), square(2)
+        if __name__ == "__main__":
+            with pools.make(1) as pool:
+                print(pool.submit(work, 1).result(), pool.submit(look, Model()).result())
+                RATE = Model.scale = 2
+                print(pool.submit(work, 2).result(), pool.submit(look, Model()).result())
+        """,
+        "(1, 1, 1, 0) (1, 1, 4)\n(2, 2, 2, 2) (2, 2, 4)",
+    ),
+    "globals that share objects": Program(
+        """
+        import pools
+        class Node:
+            kinds = []
+            def __init_subclass__(cls): KINDS.append(cls)
+            def __setstate__(self, state): vars(self).update(state, is_loaded=True)
+        KINDS = Node.kinds
+        class Leaf(Node): pass
+        MODEL, OPTIMIZER = Leaf(), Node()
+        MODEL.weights, MODEL.peer, OPTIMIZER.peer = [0], OPTIMIZER, MODEL
+        SETTINGS = {"weights": MODEL.weights, "rate": 1}
+        def step(): SETTINGS["weights"][0] += 1
+        def score(): return MODEL.weights[0]
+        def links(): return OPTIMIZER.peer is MODEL, MODEL.peer is OPTIMIZER, Leaf.kinds is KINDS, len(KINDS)
+        if __name__ == "__main__":
+            with pools.make(1) as pool:
+                for SETTINGS["rate"] in (1, 2, 3):
+                    print([pool.submit(call).result() for call in (step, score, links)][1:])
+        """,
+        "\n".join(f"[{steps}, (True, True, True, 1)]" for steps in (1, 2, 3)),
+    ),
+    "what calls print": Program(
+        """
+        import pools
+        if __name__ == "__main__":
+            with pools.make(1, initializer=print, initargs=["ready"]) as pool:
+                pool.submit(print, "first", flush=True).result()
+                pool.submit(print, "second", flush=True).result()
+                print("returned")
+        """,
+        "ready\nfirst\nsecond\nreturned",
+    ),
+    "a traceback": Program(
+        """
+        import pools
+        def divide(divisor):
+            return 1 / divisor
+        if __name__ == "__main__":
+            with pools.make() as pool:
+                print('main.py", line 4, in divide\\n    return 1 / divisor' in str(pool.submit(divide, 0).exception().__cause__))
+        """,
+        "True",
+    ),
     # ray 5766 and 31099
     "what cloudpickle alone cannot send": Program(
         """
@@ -303,16 +368,18 @@ PROGRAMS = {
     "a global that the program changes": Program(
         """
         import pools
-        RATE = 1
-        def rate(): return RATE
+        RATE, LIMITS = 1, [1]
+        class Settings:
+            scale = 1
+        def rate(): return RATE, LIMITS, Settings.scale
         if __name__ == "__main__":
             with pools.make(1) as pool:
                 pool.submit(rate).result()
-                RATE = 2
+                RATE = LIMITS[0] = Settings.scale = 2
                 print(pool.submit(rate).result())
         """,
-        "1",
-        differs=("2", "the globals that it uses, as they are at its submission"),
+        "(1, [1], 1)",
+        differs=("(2, [2], 2)", "the globals that it uses, as they are at its submission"),
     ),
     "a lambda in a program without a file": Program(
         """

@@ -1,6 +1,7 @@
 """What `Executor` does beyond a local pool: its job, its tasks and their faults. test_executor_oracle.py has the rest."""
 
 import gc
+import linecache
 import os
 import signal
 import subprocess
@@ -92,6 +93,51 @@ def test_a_loop_keeps_its_interpreter_and_an_idle_executor_no_job(cluster):
         assert len({pool.submit(os.getpid).result() for _ in range(10)}) == 1
         wait_for("the job to be deleted", lambda: not jobs(cluster))
         assert pool.submit(abs, -1).result() == 1
+
+
+def test_a_later_job_has_the_folder_and_the_files_of_the_first(cluster, tmp_path):
+    def read(_):
+        return [Path(name).read_text() for name in ("code.py", "link", "data/table")]
+
+    for path in (tmp_path / "project/code.py", tmp_path / "data/table"):
+        path.parent.mkdir()
+        path.write_text("old")
+    (tmp_path / "project/link").symlink_to("code.py")
+
+    with Executor(cluster, 1, dir=tmp_path / "project", files=[tmp_path / "data"]) as pool:
+        assert pool.submit(read, None).result() == 3 * ["old"]
+        wait_for("the job to be deleted", lambda: not jobs(cluster))
+        (tmp_path / "project/link").unlink()
+        (tmp_path / "project/code.py").write_text("newer")
+        (tmp_path / "data/table").write_text("newer")
+        assert list(pool.map(read, 4 * [os.urandom(1 << 20)])) == 4 * [3 * ["old"]]
+
+
+def test_prints_reach_the_caller_and_the_log_and_lost_files_are_named(cluster, tmp_path, capsys, caplog, hold):
+    def work():
+        print("result")
+        print("warning", file=sys.stderr)
+        Path("model.bin").write_text(Path("untouched").read_text())
+
+    (tmp_path / "untouched").touch()
+    with Executor(cluster, 1, dir=tmp_path) as pool:
+        worked, _ = pool.submit(work), pool.submit(hold, "a")
+        worked.result()
+        printed = capsys.readouterr()
+        wait_for("the log", lambda: b"".join(cluster.logs(*jobs(cluster), task=0)) == b"result\n")
+        hold.release()
+    assert printed == ("result\n", "warning\n")
+    assert ": model.bin; return their content" in caplog.text
+
+
+def test_an_error_has_the_remedy_for_a_missing_module_and_lines_that_only_the_caller_has(pool, monkeypatch):
+    source, cell = "def work():\n    import helper\n", {}
+    monkeypatch.setitem(linecache.cache, "<cell>", (len(source), None, source.splitlines(True), "<cell>"))
+    exec(compile(source, "<cell>", "exec"), cell)
+
+    with pytest.raises(ModuleNotFoundError, match=r"'helper'.*`dir` sends your modules") as raised:
+        pool.submit(cell["work"]).result()
+    assert 'File "<cell>", line 2, in work\n    import helper\n' in str(raised.value.__cause__)
 
 
 def test_slow_calls_spread_over_the_slots_and_hold_up_no_quick_one(pool, hold):

@@ -1,7 +1,7 @@
 """Runs Python calls in the tasks of a batch, as `ProcessPoolExecutor` runs them in processes.
 
-`pickling` packs a call, `calls` queues it, `job` keeps enough tasks running, and `task` feeds one through its `channel`.
-`bundle` sends `runner`, `script` and `spawned` to the tasks.
+`pickling` and `definitions` pack a call, `calls` queues it, `job` keeps enough tasks running, and `task` feeds one through
+its `channel`. `bundle` sends `runner`, `script`, `effects` and `spawned` to the tasks.
 """
 
 from __future__ import annotations
@@ -131,7 +131,7 @@ class Executor(concurrent.futures.Executor):
         if self._initializer and not pool.initializer:
             pool.initializer = pool.packer.pack((self._initializer, self._initargs, {}), {})
 
-        definitions: dict[frozenset[str], Any] = {}
+        definitions: dict[frozenset[Any], Any] = {}
         for args in arguments:
             calls.append(call := Call())
             try:

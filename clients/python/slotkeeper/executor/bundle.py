@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import functools
 import importlib.util
 import io
@@ -16,6 +17,7 @@ from typing import Any
 
 import cloudpickle  # type: ignore[import-untyped, import-not-found, unused-ignore]
 
+from ..batches import add_inputs, named_inputs
 from ..credentials import Credentials
 from ..folder import DIR_BYTES_MAX, Folder
 from .payload import Part, size_of
@@ -56,7 +58,7 @@ def runner_archive() -> bytes:
     """It has the caller's cloudpickle, because the two sides need the same version."""
     cloudpickle_modules = [module.name for module in pkgutil.iter_modules(cloudpickle.__path__)]
     packages = [
-        (CALLER_PACKAGE, TASK_PACKAGE, ["runner", "script", "spawned"]),
+        (CALLER_PACKAGE, TASK_PACKAGE, ["runner", "script", "effects", "spawned"]),
         ("cloudpickle", "cloudpickle", ["__init__", *cloudpickle_modules]),
     ]
     files = {"__main__.py": MAIN.encode(), f"{TASK_PACKAGE}/__init__.py": b""}
@@ -70,18 +72,33 @@ def runner_archive() -> bytes:
     return content.getvalue()
 
 
-def add_files(
-    options: dict[str, Any], scratch: Path, parts: Collection[Part], credentials: Credentials
-) -> dict[int, tuple[int, int]]:
-    """Adds the runner and the `parts` to the options of `submit`. Returns the offset and the size of each stored part."""
-    (scratch / RUNNER).write_bytes(runner_archive())
-    options["files"] = [*options.get("files", ()), scratch / RUNNER]
-    if not parts:
-        return {}
+class Sources:
+    """The `dir` and the `files` as the first job has them. The store may drop them with that job, so they are kept here."""
 
-    folder = None if options.get("dir") is None else Folder(options["dir"], credentials)
-    options["dir"] = folder
-    if size_of(parts) + sum(entry.size for entry in (folder.entries if folder else ())) > DIR_BYTES_MAX:
+    def __init__(self, options: dict[str, Any], credentials: Credentials) -> None:
+        self.settings = surroundings(options)
+        self._files = add_inputs([], named_inputs(options["files"], credentials))
+        self.folder = None if options.get("dir") is None else Folder(options["dir"], credentials)
+        if self.folder:
+            self.folder.freeze()
+
+    def restore_files(self, top: Path) -> list[Path]:
+        top.mkdir()
+        for file in self._files:
+            path = top / str(file["path"])
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(base64.b64decode(str(file["content"])))
+            path.chmod(0o755 if file["executable"] else 0o644)
+        return sorted(top.iterdir())
+
+
+def add_files(
+    options: dict[str, Any], scratch: Path, parts: Collection[Part], folder: Folder | None
+) -> dict[int, tuple[int, int]]:
+    """Adds the runner, the `folder` and the `parts` to the options of `submit`. Returns each stored part's offset and size."""
+    (scratch / RUNNER).write_bytes(runner_archive())
+    options["files"], options["dir"] = [*options["files"], scratch / RUNNER], folder
+    if not parts or size_of(parts) + sum(entry.size for entry in (folder.entries if folder else ())) > DIR_BYTES_MAX:
         return {}
 
     places, path = {}, scratch / "parts" / STORED_PARTS
@@ -90,9 +107,7 @@ def add_files(
         for part in sorted(parts, key=lambda part: part.number):
             places[part.number] = (file.tell(), len(part.data))
             file.write(part.data)
-    if folder:
-        folder.add(path)
-    options["dir"] = folder or path.parent
+    options["dir"] = folder.with_file(path) if folder else path.parent
     return places
 
 

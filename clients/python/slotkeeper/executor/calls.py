@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import linecache
 import math
+import re
 import threading
 import time
 from collections import Counter, OrderedDict
@@ -24,6 +26,7 @@ PATIENCE = 0.25
 # Seconds without any outcome, after which each waiting call asks for a task, as a pool without workers needs to know.
 SILENCE_MAX = 2.0
 SHARED_CALLS_MIN = 4
+FRAME_WITHOUT_SOURCE = re.compile(r'^  File "(.*)", line (\d+), in .*\n(?!    )', re.MULTILINE)
 
 
 class TaskFailed(SlotkeeperError, BrokenProcessPool):
@@ -51,12 +54,22 @@ class Entry(NamedTuple):
     submitted_at: float
 
 
+def with_source_lines(traceback: str) -> str:
+    """A task on another machine cannot read the script at the caller's path."""
+
+    def completed(frame: re.Match[str]) -> str:
+        line = linecache.getline(frame[1], int(frame[2])).strip()
+        return f"{frame[0]}    {line}\n" if line else frame[0]
+
+    return FRAME_WITHOUT_SOURCE.sub(completed, traceback)
+
+
 def unpickled(pickled: bytes | None, traceback: str | None) -> tuple[Any, BaseException | None]:
     try:
         value = load(pickled or b"")
         if traceback is None:
             return value, None
-        value.__cause__ = RemoteTraceback(f"\n{traceback}")
+        value.__cause__ = RemoteTraceback(f"\n{with_source_lines(traceback)}")
         return None, value
     except BaseException as error:
         what = f"result cannot be unpickled: {error!r}" if traceback is None else f"exception cannot be sent:\n{traceback}"

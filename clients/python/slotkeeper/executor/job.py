@@ -24,8 +24,8 @@ from ..values import given
 from . import bundle
 from .calls import PATIENCE, Call, Calls, TaskFailed
 from .channel import LONG_POLLS_MAX
+from .definitions import Packer
 from .payload import Part, Payload, size_of
-from .pickling import Packer
 from .runner import EXIT_GRACE, OUTCOMES
 from .task import IDLE, Task
 
@@ -55,6 +55,7 @@ class Pool:
         self.retries: int = options.pop("retries", None) or 0
         self.options, self.packer = options, Packer()
         self.initializer: Payload | None = None
+        self.sources: bundle.Sources | None = None
         self.long_polls = threading.Semaphore(LONG_POLLS_MAX)
         self.is_shut_down = False
         # It is held while a job becomes or ceases to be the current one.
@@ -97,7 +98,7 @@ class Job:
     def __init__(self, pool: Pool) -> None:
         self.pool, self._client, self._calls = pool, pool.client, pool.calls
         self.id = f"python-{uuid.uuid4().hex[:16]}"
-        self.settings = bundle.surroundings(pool.options)
+        self.settings: dict[str, Any] = {}
         self.stored: set[Part] = set()
         self.wake, self.is_deleted = threading.Event(), threading.Event()
         self._tasks: dict[str, Task] = {}
@@ -178,10 +179,18 @@ class Job:
 
         shared = self._calls.shared_parts() | (self.pool.initializer.parts() if self.pool.initializer else set())
         self._offered = shared if size_of(shared) >= STORED_BYTES_MIN else set()
+        sources = self.pool.sources or bundle.Sources(options, self._client._credentials())
         with tempfile.TemporaryDirectory() as scratch:
-            self.settings["stored"] = bundle.add_files(options, Path(scratch), self._offered, self._client._credentials())
+            # The first job names the original files, so that `submit` can refuse a secret among them.
+            if self.pool.sources:
+                options["files"] = sources.restore_files(Path(scratch, "files"))
+            self.settings = {
+                **sources.settings,
+                "stored": bundle.add_files(options, Path(scratch), self._offered, sources.folder),
+            }
             self.stored = self._offered if self.settings["stored"] else set()
             batch: Batch = self._client.submit(self.id, **options)
+        self.pool.sources = sources
         return batch
 
     def _renew(self) -> None:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterable
-from typing import NamedTuple, Union
+from typing import Any, NamedTuple, Union
+from weakref import WeakValueDictionary
 
 from .runner import Pieces
+
+PART_BYTES_MIN = 1 << 10
 
 
 class Part:
@@ -16,6 +20,23 @@ class Part:
 
 
 Pickle = list[Union[bytes, Part]]
+
+
+class Parts:
+    def __init__(self) -> None:
+        self._parts: WeakValueDictionary[bytes, Part] = WeakValueDictionary()
+        self._numbers = itertools.count()
+
+    def piece_of(self, data: bytes) -> bytes | Part:
+        return data if len(data) < PART_BYTES_MIN else self._parts.setdefault(data, Part(next(self._numbers), data))
+
+    def merged(self, pieces: Iterable[bytes | Part]) -> Pickle:
+        """Joins small neighbours, so that calls can share them too."""
+        merged: Pickle = []
+        for kind, run in itertools.groupby(pieces, type):
+            neighbours: list[Any] = list(run)
+            merged += neighbours if kind is Part else [self.piece_of(b"".join(neighbours))]
+        return merged
 
 
 class Payload(NamedTuple):

@@ -2,31 +2,28 @@
 
 A call has two pickles. Its body has the function and the arguments, and names the script's functions and classes as plain
 `pickle` does. Its definitions have those by value, with the globals that they use. A task loads the body for each call,
-and the definitions only when they change.
+and a definition only when it changes.
 """
 
 from __future__ import annotations
 
 import functools
 import importlib
-import itertools
 import operator
 import pickle
 import sys
 import threading
 import types
 import typing
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
-from weakref import WeakValueDictionary
 
 import cloudpickle  # type: ignore[import-untyped, import-not-found, unused-ignore]
 
 from . import script
-from .payload import Part, Payload, Pickle
+from .payload import PART_BYTES_MIN, Parts, Pickle
 
-PART_BYTES_MIN = 1 << 10
 # The search for shared objects enters only containers with so few items, and only so deeply.
 ITEMS_MAX, DEPTH_MAX = 16, 4
 
@@ -40,25 +37,30 @@ LOCKS = {type(threading.Lock()): "Lock", type(threading.RLock()): "RLock"}
 class Output:
     """`pickle` writes in frames of 64 KiB, and a larger string or buffer in one piece."""
 
-    def __init__(self, piece_of: Callable[[bytes], bytes | Part]) -> None:
+    def __init__(self, parts: Parts) -> None:
         self.pieces: Pickle = []
-        self._piece_of = piece_of
+        self._piece_of = parts.piece_of
 
     def write(self, data: Any) -> None:
         self.pieces.append(self._piece_of(bytes(data.raw() if isinstance(data, pickle.PickleBuffer) else data)))
 
 
 class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
-    """Sends the script's code by value, for `script` to rebuild."""
+    """Sends the script's code by value, for `script` to rebuild. It only notes the definitions that the code `needs`."""
 
     def __init__(self, output: Output, classes: dict[int, type]) -> None:
         super().__init__(output)
-        self._classes = classes
+        self.output, self._classes = output, classes
+        self.needs: dict[script.Key, None] = {}
         self._aliases: set[object] = set()
 
     def reducer_override(self, value: Any) -> Any:
         if type(value) is LAZY_IMPORT:
             return reduce_lazy_import(value)
+        if type(value) is types.CodeType:
+            # Cloudpickle hides the name of the file, which tracebacks need.
+            make, arguments = self.dispatch_table[types.CodeType](value)
+            return make, tuple(value.co_filename if each == "<dynamic-code>" else each for each in arguments)
         if type(value) in WRAPPERS and value.__module__ == "__main__" and (reduced := self._reduce_wrapper(value)):
             return reduced
 
@@ -85,14 +87,16 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
         return None
 
     def _reduce_class(self, value: type, reduced: Any) -> Any:
-        make, arguments, state, _, _, fill = reduced
+        make, arguments, *_ = reduced
         script.sent_classes[id(value)] = self._classes[id(value)] = value
-        name = value.__name__ if value.__name__ == value.__qualname__ and script.is_in_script(value) else None
+        self.needs[id(value), None] = None
+        if script.is_in_script(value):
+            self.needs[0, value.__qualname__.partition(".")[0]] = None
 
         # Without its slots, the task's copy would return objects with a `__dict__`, which the caller's class cannot load.
         if "__slots__" in vars(value) and isinstance(arguments[3], dict) and not issubclass(value, tuple):
             arguments[3]["__slots__"] = value.__slots__  # type: ignore[attr-defined]
-        return script.make_class, (id(value), name, make, *arguments), (fill, state), None, None, script.fill_class
+        return script.make_class, (id(value), make, *arguments)
 
     def _reduce_function(self, function: types.FunctionType, reduced: Any) -> Any:
         make, (code, _, *others), (attributes, slots), _, _, fill = reduced
@@ -102,32 +106,49 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
         if function.__globals__ is not vars(sys.modules["__main__"]):
             return reduced
 
-        filling = fill, (attributes, {**slots, "__globals__": {}}), self._globals_to_send(slots["__globals__"])
-        return script.make_function, (make, code, *others), filling, None, None, script.fill_function
-
-    def _globals_to_send(self, used_globals: dict[str, Any]) -> dict[str, Any]:
-        return used_globals
+        self.needs.update(dict.fromkeys((0, name) for name in sorted(slots["__globals__"])))
+        return script.make_function, (make, code, *others), (attributes, {**slots, "__globals__": {}}), None, None, fill
 
 
 class BodyPickler(ScriptPickler):
     """Leaves the script's own names to the definitions."""
 
-    def __init__(self, output: Output, classes: dict[int, type]) -> None:
-        super().__init__(output, classes)
-        self.names: set[str] = set()
-
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, (type, types.FunctionType, CACHE)) and script.is_in_script(value):
-            self.names.add(value.__qualname__.partition(".")[0])
+            self.needs[0, value.__qualname__.partition(".")[0]] = None
             return NotImplemented
         return super().reducer_override(value)
 
-    def _globals_to_send(self, used_globals: dict[str, Any]) -> dict[str, Any]:
-        self.names.update(used_globals)
-        return {}
 
+class ValuePickler(ScriptPickler):
+    """Pickles one definition."""
 
-class DefinitionsPickler(ScriptPickler):
+    def __init__(self, output: Output, classes: dict[int, type]) -> None:
+        super().__init__(output, classes)
+        self.value: Any = None
+        self.modules: list[types.ModuleType] = []
+
+    def code_of(self, owner: type) -> Any:
+        """What fills the class, but for its plain attributes. Each of those is a definition of its own."""
+        _, _, (attributes, slots), _, _, fill = cloudpickle.Pickler.reducer_override(self, owner)
+        # Python adds this one when it first pickles an instance.
+        attributes.pop("__slotnames__", None)
+
+        for name, value in list(attributes.items()):
+            is_special = name == "_abc_impl" or name[:1] == name[-1:] == "_"
+            if not (is_special or hasattr(type(value), "__get__")):
+                self.needs[id(owner), name] = None
+                del attributes[name]
+        return fill, (attributes, slots)
+
+    def _reduce_function(self, function: types.FunctionType, reduced: Any) -> Any:
+        reduced = super()._reduce_function(function, reduced)
+        # A later import must not make the function seem changed.
+        _, slots = reduced[2]
+        self.modules += slots["_cloudpickle_submodules"]
+        slots["_cloudpickle_submodules"] = []
+        return reduced
+
     def reducer_override(self, value: Any) -> Any:
         # Each process of a local pool has its own copy of a global lock.
         if type(value) in LOCKS:
@@ -196,37 +217,3 @@ def leaves(value: object, depth: int = DEPTH_MAX) -> Iterator[object]:
         yield from [value] if len(value) >= PART_BYTES_MIN else []
     elif not (value is None or isinstance(value, (int, float, types.FunctionType, types.BuiltinFunctionType))):
         yield value
-
-
-class Packer:
-    def __init__(self) -> None:
-        self._parts: WeakValueDictionary[bytes, Part] = WeakValueDictionary()
-        # An outcome can name any class that was sent, so those must stay.
-        self._classes: dict[int, type] = {}
-        self._numbers = itertools.count()
-        self._previous_ids: set[int] = set()
-
-    def pack(self, call: tuple[Callable[..., Any], Any, Any], definitions: dict[frozenset[str], Pickle]) -> Payload:
-        """`call` is the function with its arguments and keywords. The calls of one `map` share their `definitions`."""
-        body = Output(self._piece_of)
-        pickler = BodyPickler(body, self._classes)
-
-        # An object that is pickled first gives the same bytes in each call. The pickler's memo keeps references to it whole.
-        found = sorted(leaves(call), key=lambda leaf: id(leaf) not in self._previous_ids)
-        self._previous_ids = set(map(id, found))
-        for value in (*found, call):
-            pickler.dump(value)
-
-        names = frozenset(pickler.names)
-        if names not in definitions:
-            definitions[names] = self._define(names)
-        return Payload(definitions[names], body.pieces)
-
-    def _define(self, names: frozenset[str]) -> Pickle:
-        output, main = Output(self._piece_of), vars(sys.modules["__main__"])
-        if names:
-            DefinitionsPickler(output, self._classes).dump({name: main[name] for name in sorted(names)})
-        return output.pieces
-
-    def _piece_of(self, data: bytes) -> bytes | Part:
-        return data if len(data) < PART_BYTES_MIN else self._parts.setdefault(data, Part(next(self._numbers), data))

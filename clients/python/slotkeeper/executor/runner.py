@@ -20,6 +20,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any, BinaryIO, Union
 
+from .effects import Tee, files_written
 from .script import TASK_PACKAGE, dump_outcome, load, script
 
 # The servers show a result with this prefix only to the job's owner and to operators.
@@ -79,6 +80,7 @@ class Runner:
         self._stored: dict[int, tuple[int, int]] = {}
         self._defined: Pieces = ()
         self._pid = os.getpid()
+        self._streams = Tee("stdout"), Tee("stderr")
         self._stop_signals = {signal.SIGTERM.value}
         self._signals, self._wakeup = os.pipe()
         os.set_blocking(self._signals, False)
@@ -87,10 +89,15 @@ class Runner:
     def serve(self) -> None:
         if not (start := self._receive()):
             sys.exit("the task has got no input, so its agent is probably older than the servers")
+        os.utime(self._records.name)
+        started_ns = os.stat(self._records.name).st_ctime_ns
         self._start(*start)
 
+        # An empty message follows the last chunk.
         while chunk := self._receive():
             self._run_chunk(*chunk)
+        self._record("left", sorted(files_written(FOLDER, started_ns)), self._printed())
+        self._receive()
         # The caller has all outcomes, so the store need not take them.
         self._records.truncate(0)
 
@@ -101,6 +108,9 @@ class Runner:
     def _record(self, *record: object) -> None:
         self._records.write(framed(*record))
         self._records.flush()
+
+    def _printed(self) -> list[str]:
+        return [stream.take() for stream in self._streams]
 
     def _start(self, settings: dict[str, Any], parts: dict[int, bytes], initializer: tuple[Pieces, Pieces] | None) -> None:
         self._parts, self._stored = parts, settings["stored"]
@@ -119,10 +129,10 @@ class Runner:
             try:
                 self._define(initializer[0])
                 function, args, _ = load(self._join(initializer[1]))
-                script.keep_values()
                 function(*args)
-            except BaseException:
-                self._record("broken", traceback_text())
+                script.keep_values()
+            except BaseException as error:
+                self._record("broken", traceback_text(error))
                 exit_now(1)
 
         deadline = os.environ.get("SLOTKEEPER_DEADLINE")
@@ -137,7 +147,7 @@ class Runner:
             # The time is read before and after the records, so that no call seems longer to the caller than it does here.
             outcome = self._run_call(*call)
             ended = time.monotonic()
-            self._record("outcome", *outcome)
+            self._record("outcome", *outcome, self._printed())
 
             now = time.monotonic()
             if now - previous > SLOW_CALL or now - began > seconds:
@@ -155,7 +165,7 @@ class Runner:
             function, args, kwargs = load(self._join(body))
             pickled = dump_outcome(function(*args, **kwargs))
         except BaseException as error:
-            traceback = traceback_text()
+            traceback = traceback_text(error)
             with suppress(Exception):
                 pickled = dump_outcome(error)
 
@@ -187,9 +197,13 @@ class Runner:
             return file.read(size)
 
 
-def traceback_text() -> str:
+def traceback_text(error: BaseException) -> str:
+    """Also adds the remedy for a missing module to the error."""
     import traceback
 
+    if type(error) is ModuleNotFoundError and error.name and "`dir`" not in str(error):
+        error.msg = f"{error} in the executor's task; its option `dir` sends your modules, and `setup` installs packages"
+        error.args = (error.msg,)
     return traceback.format_exc()
 
 

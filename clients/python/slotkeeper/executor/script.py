@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from types import FunctionType
-from typing import Any
+from typing import Any, Optional
 from weakref import WeakValueDictionary
 
 # The name of this package in a task, where another version of the client may be installed.
@@ -21,36 +21,70 @@ CALLER_PACKAGE = "slotkeeper.executor"
 # Each class that was sent by value, under its `id` in the caller.
 sent_classes: WeakValueDictionary[int, type] = WeakValueDictionary()
 
+# The `id` of a class or 0 for the globals, and a name there. A class without a name stands for its methods.
+Key = tuple[int, Optional[str]]
+
+
+class Loaded:
+    """One version of a value. Later versions of other values can share its `objects`."""
+
+    def __init__(self, data: memoryview, source_of: Callable[[int], Loaded]) -> None:
+        unpickler = SharingUnpickler(io.BytesIO(data))
+        unpickler.source_of, unpickler.sources = source_of, set()
+        self.value, self.sources = unpickler.load(), unpickler.sources
+        memo: dict[int, Any] = unpickler.memo.copy()
+        self.objects = {index: each for index, each in memo.items() if type(each) not in (bytes, str, tuple)}
+
 
 class Script:
-    """A task's copy of the script. As in a local pool, it keeps what the initializer uses and what a call has assigned."""
+    """A task's copy of the script. It keeps a value until the caller's has changed, and what the initializer uses for good."""
 
     def __init__(self) -> None:
         self.globals: dict[str, Any] = {}
         self.definitions = b""
         self.classes: dict[int, type] = {}
         self.class_ids: dict[type, int] = {}
-        self._installed: dict[tuple[object, str], object] = {}
-        self._kept: set[tuple[object, str]] = {(None, "__file__"), (None, "__spec__")}
+        self._loaded: WeakValueDictionary[int, Loaded] = WeakValueDictionary()
+        self._installed: dict[Key, Loaded] = {}
+        self._kept: set[Key] = {(0, "__file__"), (0, "__spec__")}
 
     def define(self, definitions: bytes) -> None:
-        self.definitions = b""
-        self.globals.update(self.changes(None, load(definitions)))
+        """It makes all classes before it fills one, so that no `__init_subclass__` repeats its effects."""
+        self.definitions, file = b"", io.BytesIO(definitions)
+        _classes, _modules, versions, sizes = Unpickler(file).load()
+        pickles, offset = {}, file.tell()
+        for number, size in sizes.items():
+            pickles[number], offset = memoryview(definitions)[offset : offset + size], offset + size
+
+        for key, number in versions:
+            if key not in self._kept or (not key[0] and key[1] not in self.globals):
+                self._install(key, self._load(pickles, number))
         self.definitions = definitions
 
     def keep_values(self) -> None:
-        self._kept.update(key for key, value in self._installed.items() if not isinstance(value, (FunctionType, type)))
+        """Keeps what the initializer has used or made, except for code."""
+        values: dict[Key, object] = {(0, name): value for name, value in self.globals.items() if not name.startswith("__")}
+        values.update({key: loaded.value for key, loaded in self._installed.items() if key[0] and key[1]})
+        self._kept.update(key for key, value in values.items() if not isinstance(value, (FunctionType, type)))
 
-    def changes(self, owner: type | None, values: dict[str, Any]) -> dict[str, Any]:
-        """Those of the caller's `values` that may replace the attributes of a class, or else the globals."""
-        present = self.globals if owner is None else vars(owner)
-        changes = {}
-        for name, value in values.items():
-            key = (owner, name)
-            is_assigned = key in self._installed and present.get(name) is not self._installed[key]
-            if not (name in present and (is_assigned or key in self._kept)):
-                changes[name] = self._installed[key] = value
-        return changes
+    def _load(self, pickles: dict[int, memoryview], number: int) -> Loaded:
+        if not (loaded := self._loaded.get(number)):
+            loaded = self._loaded[number] = Loaded(pickles[number], lambda source: self._load(pickles, source))
+        return loaded
+
+    def _install(self, key: Key, loaded: Loaded) -> None:
+        if self._installed.get(key) is loaded:
+            return
+
+        owner, name = key
+        if name is None:
+            fill, state = loaded.value
+            fill(self.classes[owner], state)
+        elif owner:
+            setattr(self.classes[owner], name, loaded.value)
+        else:
+            self.globals[name] = loaded.value
+        self._installed[key] = loaded
 
 
 script = Script()
@@ -60,26 +94,11 @@ def make_function(make: Callable[..., Any], code: object, *others: object) -> An
     return make(code, script.globals, *others)
 
 
-def fill_function(function: FunctionType, filling: tuple[Callable[..., object], Any, dict[str, Any]]) -> None:
-    fill, state, used_globals = filling
-    script.globals.update(script.changes(None, used_globals))
-    fill(function, state)
-
-
-def make_class(class_id: int, name: str | None, make: Callable[..., type], *arguments: object) -> type:
-    # Making it again would repeat the effects of `__init_subclass__`.
+def make_class(class_id: int, make: Callable[..., type], *arguments: object) -> type:
     if class_id not in script.classes:
-        script.classes[class_id] = make(*arguments)
-    made = script.classes[class_id]
-    script.class_ids[made] = class_id
-    if name:
-        script.globals.update(script.changes(None, {name: made}))
-    return made
-
-
-def fill_class(made: type, filling: tuple[Callable[..., object], Any]) -> None:
-    fill, (attributes, slots) = filling
-    fill(made, (script.changes(made, attributes), slots))
+        made = script.classes[class_id] = make(*arguments)
+        script.class_ids[made] = class_id
+    return script.classes[class_id]
 
 
 def callers_class(class_id: int) -> type:
@@ -124,6 +143,15 @@ class Unpickler(pickle.Unpickler):
         if module in (f"{CALLER_PACKAGE}.script", f"{TASK_PACKAGE}.script"):
             return globals()[name]
         return super().find_class(module, name)
+
+
+class SharingUnpickler(Unpickler):
+    source_of: Callable[[int], Loaded]
+    sources: set[Loaded]
+
+    def persistent_load(self, place: tuple[int, int]) -> object:
+        self.sources.add(source := self.source_of(place[0]))
+        return source.objects[place[1]]
 
 
 def load(data: bytes) -> Any:

@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+import logging
 import math
+import sys
 import time
 from collections import deque
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from ..results import named
 from ..transport import Refused, SlotkeeperError
-from .calls import CHUNK_SECONDS, Entry, TaskFailed
+from .calls import CHUNK_SECONDS, Entry, TaskFailed, with_source_lines
 from .channel import Channel, Ended
 from .payload import Part
 from .runner import SLOW_CALL, framed
 
 if TYPE_CHECKING:
     from .job import Job
+
+log = logging.getLogger("slotkeeper")
 
 # Seconds after which an idle task ends, and after which any task makes way for the work of others.
 IDLE, LIFE = 2.0, 60.0
@@ -113,8 +118,20 @@ class Task:
             if not left or time.monotonic() >= until:
                 break
 
+        self._report_remains()
         self._channel.send(b"", is_last=True)
         self._channel.has_ended.wait()
+
+    def _report_remains(self) -> None:
+        self._channel.send(framed())
+        while not (records := self._channel.receive()):
+            pass
+
+        _, files, printed = records[0]
+        show(printed)
+        if files:
+            remedy = "return their content, or write to shared storage"
+            log.warning("calls have written files that are deleted with job `%s`: %s; %s", self._job.id, named(files), remedy)
 
     def _take(self, most: int) -> bool:
         def must_end() -> bool:
@@ -157,7 +174,8 @@ class Task:
                     self._give_back(keep=0)
                     return finished
                 if kind == "outcome" and self.chunk:
-                    pickled, traceback, duration = values
+                    pickled, traceback, duration, printed = values
+                    show(printed)
                     finished, seconds = finished + 1, seconds + duration
                     self._calls.duration = seconds / finished
                     self._calls.finish(self.chunk.popleft().call, pickled, traceback)
@@ -209,9 +227,19 @@ class Task:
 
     def _explain(self) -> str:
         if self._initializer_error:
-            return f"has failed in its initializer:\n{self._initializer_error}"
+            return f"has failed in its initializer:\n{with_source_lines(self._initializer_error)}"
         cause = self._end.get("cause") or self._end.get("reason") or "unknown"
         return self._job.explain(self.process, cause, self._end.get("reason_detail"))
+
+
+def show(printed: list[str]) -> None:
+    """A stream that is closed or lacks a character must not fail the call."""
+    for stream, text in zip((sys.stdout, sys.stderr), printed):
+        if text:
+            with suppress(Exception):
+                encoding = stream.encoding or "utf-8"
+                stream.write(text.encode(encoding, "backslashreplace").decode(encoding))
+                stream.flush()
 
 
 def data_of(parts: set[Part]) -> dict[int, bytes]:
