@@ -142,7 +142,8 @@ class Packer:
     def _version(self, key: Key, whole: ValuePickler) -> Version:
         known, pieces = self._values.get(key), whole.output.pieces
         if known and known.pieces == pieces:
-            if known.own_id != id(whole.value):
+            # A name may now have an equal object in place of the one that was sent.
+            if key[1] and known.own_id != id(whole.value):
                 self._values[key] = known._replace(object_ids=set(mutable_objects(whole)), own_id=id(whole.value))
             return known.version
 

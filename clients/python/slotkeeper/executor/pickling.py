@@ -60,7 +60,7 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
         if type(value) is types.CodeType:
             # Cloudpickle hides the name of the file, which tracebacks need.
             make, arguments = self.dispatch_table[types.CodeType](value)
-            return make, tuple(value.co_filename if each == "<dynamic-code>" else each for each in arguments)
+            return make, tuple(value.co_filename if type(a) is str and a == "<dynamic-code>" else a for a in arguments)
         if type(value) in WRAPPERS and value.__module__ == "__main__" and (reduced := self._reduce_wrapper(value)):
             return reduced
 
