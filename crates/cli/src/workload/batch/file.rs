@@ -140,8 +140,8 @@ struct File {
     visible_to: Option<Vec<QueueName>>,
     /// How the replicas of a service are replaced.
     migrate: Option<Migrate>,
-    /// A [set-up step](../guides/batch.md#packages), which builds an environment once on each machine: a command, or
-    /// `run` with `key` and `fresh`.
+    /// A [set-up step](../guides/batch.md#packages), which builds an environment once on each machine: a
+    /// command, or `run` with `key` and `fresh`.
     setup: Option<SetupKeys>,
 }
 
