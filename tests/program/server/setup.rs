@@ -148,12 +148,16 @@ fn the_cache_evicts_only_what_is_not_in_use() {
 #[test]
 fn a_wrong_set_up_is_refused_with_its_cause() {
     let (site, _agent) = site(&[]);
-    site.prints("printf 'setup: |\\n  exit 4\\n' >text.yaml; echo 'setup: {run: exit 5, key: [], fresh: true}' >whole.yaml");
-    site.prints("echo 'setup: {command: exit 6}' >wrong.yaml");
+    for (setup, cause) in [
+        ("|\n  exit 4", "exited with status 4"),
+        ("{run: exit 5, key: [], fresh: true}", "exited with status 5"),
+        ("{command: exit 6}", "`run: COMMAND`"),
+    ] {
+        std::fs::write(site.path("job.yaml"), format!("command: [date]\nsetup: {setup}\n")).unwrap();
+        site.refuses("sk submit --wait --spec job.yaml", cause);
+    }
+
     for (options, cause) in [
-        ("--spec text.yaml", "exited with status 4"),
-        ("--spec whole.yaml", "exited with status 5"),
-        ("--spec wrong.yaml", "`run: COMMAND`"),
         ("--setup-key packages", "need `--setup COMMAND`"),
         ("--setup ' '", "its command is empty"),
         ("--setup true --setup-key ../packages", "no relative path inside"),
