@@ -113,13 +113,13 @@ def test_a_later_job_has_the_folder_and_the_files_of_the_first(cluster, tmp_path
         assert list(pool.map(read, 4 * [os.urandom(1 << 20)])) == 4 * [3 * ["old"]]
 
 
-def test_prints_reach_the_caller_and_the_log_and_lost_files_are_named(cluster, tmp_path, capsys, caplog, hold):
+def test_prints_reach_the_caller_and_the_log_and_written_files_are_kept(cluster, tmp_path, capsys, caplog, hold):
     def work():
         print("result")
         print("warning", file=sys.stderr)
         Path("model.bin").write_text(Path("untouched").read_text())
 
-    (tmp_path / "untouched").touch()
+    (tmp_path / "untouched").write_text("weights")
     with Executor(cluster, 1, dir=tmp_path) as pool:
         worked, _ = pool.submit(work), pool.submit(hold, "a")
         worked.result()
@@ -127,7 +127,12 @@ def test_prints_reach_the_caller_and_the_log_and_lost_files_are_named(cluster, t
         wait_for("the log", lambda: b"".join(cluster.logs(*jobs(cluster), task=0)) == b"result\n")
         hold.release()
     assert printed == ("result\n", "warning\n")
-    assert ": model.bin; return their content" in caplog.text
+
+    (job,) = jobs(cluster)
+    kept = b"".join(cluster.read_file(job, "model.bin", task=0))
+    cluster.delete_job(job)
+    assert kept == b"weights"
+    assert "model.bin on their worker" in caplog.text and f"slotkeeper cp {job['job_id']}:. FOLDER --task 0" in caplog.text
 
 
 def test_an_error_has_the_remedy_for_a_missing_module_and_lines_that_only_the_caller_has(pool, monkeypatch):

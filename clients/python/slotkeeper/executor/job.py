@@ -107,7 +107,7 @@ class Job:
         self._offered: set[Part] = set()
         self._bad_machines: set[str] = set()
         self._failed_starts, self._parallel = 0, 1
-        self._has_failed = False
+        self._has_failed = self.has_files = False
         self._earlier_exception = getattr(sys, "last_value", None)
         # Not a daemon, so that a program without `shutdown` also waits for its calls and deletes their job.
         self.manager = OwnThread(target=self._manage, daemon=False)
@@ -370,7 +370,11 @@ class Job:
 
     def _delete(self) -> None:
         try:
-            self._client.delete_job(self.id)
+            if self.has_files:
+                # The job then ends with its lease, and keeps the files as any other job does.
+                self._client.cancel(self.id)
+            else:
+                self._client.delete_job(self.id)
         except Exception as error:
             if not is_gone(error):
                 log.warning("job `%s` stays until its lease expires: %s", self.id, error)

@@ -130,8 +130,9 @@ class Task:
         _, files, printed = records[0]
         show(printed)
         if files:
-            remedy = "return their content, or write to shared storage"
-            log.warning("calls have written files that are deleted with job `%s`: %s; %s", self._job.id, named(files), remedy)
+            job_id, self._job.has_files = self._job.id, True
+            command = f"slotkeeper cp {job_id}:. FOLDER --task {self.index}"
+            log.warning("calls have written %s on their worker, so the job is kept; `%s` fetches them", named(files), command)
 
     def _take(self, most: int) -> bool:
         def must_end() -> bool:
