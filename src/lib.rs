@@ -98,6 +98,3 @@ pub mod scheduler {
 pub mod server {
     pub use slotkeeper_server::Extensions;
 }
-
-// A dependency only for its features, which Cargo would report as unused.
-use unicode_ident as _;
