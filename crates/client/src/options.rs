@@ -21,6 +21,8 @@ pub struct ServerAddressError {
 
 /// A single try gets so much time at least, however many servers there are.
 const TRY_TIMEOUT_LEAST: Duration = Duration::from_millis(500);
+/// In a cluster of five servers that still serves, at most two hang. More shares would fail on a slow leader.
+const DEADLINE_SHARES_MAX: u32 = 3;
 
 /// Addresses and time limits of a client.
 #[derive(Debug, Clone)]
@@ -60,7 +62,8 @@ impl ClientOptions {
     pub fn with_deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         let servers = u32::try_from(self.servers.len().max(1)).unwrap_or(u32::MAX);
-        self.try_timeout = self.try_timeout.min((deadline / servers).max(TRY_TIMEOUT_LEAST)).min(deadline);
+        let share = deadline / servers.min(DEADLINE_SHARES_MAX);
+        self.try_timeout = self.try_timeout.min(share.max(TRY_TIMEOUT_LEAST)).min(deadline);
         self.connect_timeout = self.connect_timeout.min(deadline);
         self
     }
@@ -151,6 +154,12 @@ mod tests {
         assert_eq!([60_000, 9_000, 900, 100].map(tries), [5_000, 3_000, 500, 100]);
         let alone = ClientOptions::new(["a"]).with_deadline(Duration::from_secs(3));
         assert_eq!(alone.try_timeout, Duration::from_secs(3));
+    }
+
+    #[test]
+    fn five_servers_leave_a_slow_leader_as_much_time_as_three() {
+        let options = ClientOptions::new(["a", "b", "c", "d", "e"]).with_deadline(Duration::from_secs(9));
+        assert_eq!(options.try_timeout, Duration::from_secs(3));
     }
 
     #[test]
