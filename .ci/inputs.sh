@@ -19,8 +19,7 @@ inputs_of() {
   case $1 in
     tools) ;;
     build-tests | failover) echo "$PROGRAMS" ;;
-    lint) echo "$PRODUCT *.rs *.toml *.lock chaos/lib/rustc-with-coverage" ;;
-    lint-more | documentation) echo "$PRODUCT *.rs *.toml *.lock" ;;
+    lint | lint-fuzz | lint-more | documentation) echo "$PRODUCT *.rs *.toml *.lock" ;;
     simulation | build-planted | planted) echo "$PRODUCT tests/*.rs tests/kit tests/run chaos/planted chaos/planted-bugs" ;;
     build-fuzz | fuzz) echo "$PRODUCT chaos/fuzz" ;;
     privileged) echo "$PROGRAMS tests docs" ;;

@@ -83,7 +83,10 @@ step_lint() {
   cargo clippy --locked --workspace --all-targets -- -D warnings
   # `--all-targets` leaves out a test with `test = false`.
   cargo clippy --locked --test drills --test privileged --test real-providers -- -D warnings
-  # The fuzz targets are a workspace of their own, and call code that only they compile.
+}
+
+# The fuzz targets are a workspace of their own, and call code that only they compile. So this checks every crate again.
+step_lint-fuzz() {
   CARGO_TARGET_DIR="$BUILT" RUSTC_WRAPPER="$PWD/chaos/lib/rustc-with-coverage" \
     cargo check --locked --manifest-path chaos/fuzz/Cargo.toml --examples
 }
