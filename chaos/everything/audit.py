@@ -14,6 +14,7 @@ from harness import wait_for
 from hosts import AGENTS, Hosts, processes
 
 BY_THE_OWNER = ("released", "job_finished", "requirement_lowered")
+SERVICE = "web"
 
 
 @dataclass
@@ -25,7 +26,7 @@ class Fault:
 
 
 def is_research(job: str) -> bool:
-    return not job.startswith(("flink.", "reclaim-"))
+    return not job.startswith(("flink.", "reclaim-", SERVICE))
 
 
 class Audit:
@@ -66,7 +67,10 @@ class Audit:
         for event in ended:
             cause, place, job = event.get("cause", event["reason"]), event["task_manager_id"], event["job_id"]
             self.causes[cause] += 1
-            if cause in ("exited", "start_failed"):
+            if job == SERVICE:
+                # An update moves each replica.
+                is_explained = cause in ("moved", *BY_THE_OWNER) or place in disturbed or place in drained
+            elif cause in ("exited", "start_failed"):
                 # `Records` judges each attempt of a task. A spare can fail without a restart of the Flink job.
                 is_explained = is_research(job) or may_restart or place in disturbed
             elif cause in ("preempted", "gang_stopped"):

@@ -18,8 +18,8 @@ from receiver import Receiver
 
 SERVERS = {f"server-{index}": f"10.78.0.{index + 1}" for index in range(3)}
 AGENTS = {f"agent-{index}": f"10.78.0.{index + 11}" for index in range(3)}
-# In cores. The agents have 12 together, and the pool adds 4.
-GUARANTEES = {"streams": 8, "research": 4}
+# In cores. The agents have 13.5 together, and the pool adds 4.
+GUARANTEES = {"streams": 8, "research": 4, "web": 1}
 GUARANTEE_SECONDS = 60
 # The default.
 HEARTBEAT_TIMEOUT_SECONDS = 5
@@ -85,7 +85,7 @@ class Hosts(FlinkFleet):
             stdout=subprocess.DEVNULL,
         )
         subprocess.run(["mount", "-o", "loop,noinit_itable", disk, self.folder / name], check=True)
-        self.start_agent(name, ["--config", self.folder / "agent.toml", "--total-profile", "cpu=4,heap=8GiB"])
+        self.start_agent(name, ["--config", self.folder / "agent.toml", "--total-profile", "cpu=4.5,heap=8GiB"])
 
     def add_tenant(self, queue: str) -> Person:
         self.api(f"/v1/queues/{queue}", "PUT", {"guaranteed": {"cpu_cores": GUARANTEES[queue]}})

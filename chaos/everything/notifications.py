@@ -3,7 +3,7 @@
 import collections
 import contextlib
 
-from audit import Audit
+from audit import SERVICE, Audit
 from harness import wait_for
 from hosts import Hosts
 
@@ -28,9 +28,13 @@ class Notifications:
         event = "fail" if batch["status"] == "failed" else "end"
         self.ends[job].append((event, batch["status"], batch["succeeded"]))
 
+    def messages(self) -> list[dict]:
+        """A service reports a rollback without being asked to."""
+        return [message for message in list(self.receiver.messages) if message["job_id"] != SERVICE]
+
     def distinct(self) -> dict[str, dict]:
         """The messages by id, in the order of their first arrival."""
-        return {message["id"]: message for message in list(self.receiver.messages)}
+        return {message["id"]: message for message in self.messages()}
 
     def reported_ends(self) -> dict[str, list[tuple]]:
         """Leaves out skipped runs, and the messages about a job that cannot start, which depend on how long it has waited."""
@@ -60,7 +64,7 @@ class Notifications:
 
         surplus = {job: ends for job, ends in self.reported_ends().items() if ends != self.ends.get(job)}
         expect(not surplus, f"these jobs have more notifications than ends: {surplus}")
-        for message in self.receiver.messages:
+        for message in self.messages():
             expect(message == distinct[message["id"]], f"{message} has the id of {distinct[message['id']]}")
             is_asked_for = message["job_id"] in self.ends or self.is_about_skipped_run(message)
             expect(is_asked_for and message["owner"] == self.owner, f"nobody has asked for {message}")
@@ -74,4 +78,4 @@ class Notifications:
         unanswered = distinct.keys() - self.receiver.answered_ids
         expect(not unanswered, f"the leader has not repeated the unanswered notifications {unanswered}")
         expect(not self.receiver.wrong_signatures, f"{self.receiver.wrong_signatures} notifications have a wrong signature")
-        self.audit.counts.update({"notifications": len(distinct), "repeats": len(self.receiver.messages) - len(distinct)})
+        self.audit.counts.update({"notifications": len(distinct), "repeats": len(self.messages()) - len(distinct)})

@@ -55,7 +55,7 @@ class Research:
         self.collect()
         kinds = collections.Counter(job.kind for job in self.open.values())
         submitters = {"gang": self.submit_gang, "report": self.submit_pipeline, "image": self.submit_image}
-        for kind, submit in (submitters | {"array": self.submit_array}).items():
+        for kind, submit in (submitters | {"array": self.submit_array, "setup": self.submit_with_setup}).items():
             if not kinds[kind]:
                 submit()
         for _ in range(kinds["batch"], 3):
@@ -107,6 +107,14 @@ class Research:
         image = self.hosts.registry.push(f"team/work:{folder.name}", layers)
         options = ("--array", "0-5%2", "--image", image, "--file", folder / "task.sh", *options)
         return self.submit(Job("image", input_hash), *options, *self.task("/input"))
+
+    def submit_with_setup(self) -> None:
+        """The tasks hash the copy that the set-up has made, so the environment of another job shows."""
+        folder, input_hash = self.new_folder(1 << 20)
+        setup = ["--dir", folder, "--setup", 'sleep 3; cp input "$SLOTKEEPER_SETUP_DIR"']
+        command = ["sh", "-c", f'exec sh task.sh {self.shared} "$SLOTKEEPER_SETUP_DIR/input"']
+        options = ["--array", "0-7%3", "--retries", RETRIES, "--result", "result.txt", *setup]
+        self.submit(Job("setup", input_hash), *options, "--", *command)
 
     def resume_without_input(self, job: str) -> None:
         """Returns once a task has a slot, so that it meets the outage of its store or registry."""

@@ -1,7 +1,7 @@
 """A replica that answers each GET with its version. It ends at SIGTERM at once, without finishing a request.
 
 VERSION is its version. With CRASHES it exits at once, and with START_SECONDS it listens only after that time.
-Its status is STATUS, or 503 while the file OUTAGE exists, as when its database is down.
+Its status is STATUS, or 503 while the file OUTAGE exists, as when its database is down. LISTEN_ON replaces loopback.
 """
 
 import os
@@ -27,4 +27,4 @@ if "CRASHES" in os.environ:
     sys.exit("the model is missing")
 
 time.sleep(float(os.environ.get("START_SECONDS", 0)))
-ThreadingTCPServer(("127.0.0.1", int(os.environ["PORT"])), Replica).serve_forever()
+ThreadingTCPServer((os.environ.get("LISTEN_ON", "127.0.0.1"), int(os.environ["PORT"])), Replica).serve_forever()
