@@ -1,4 +1,4 @@
-"""What the upgrade must keep beside a Flink application: a batch, logins, history and a schedule. Each checks itself."""
+"""What the upgrade must keep beside a Flink application: a batch, a service, logins, history and a schedule. Each checks itself."""
 
 import copy
 import shutil
@@ -44,6 +44,41 @@ class Batch:
             log = self.tenant.run("logs", "batch", "--task", index)
             result = (self.folder / f"results/{index}/result").read_text()
             assert (log.returncode, log.stdout, result) == (0, f"task {index}\n{index}\n", f"{index}\n"), (log, result)
+
+
+class Service:
+    """A requirement with planned moves, which is how the manual of the last release runs a service."""
+
+    NAME, REPLICAS = "web", 2
+
+    def __init__(self, owner: Slotkeeper) -> None:
+        self.owner = owner
+        owner.cli("jobs", "put", self.NAME)
+        self.declare("first")
+        self.first = wait_for("the replicas", lambda: len(active := self.active()) == self.REPLICAS and active)
+
+    def declare(self, version: str) -> None:
+        options = ["--name", "server", "--desired", self.REPLICAS, "--max-parallel", 1, "--ready-after", "1s"]
+        launch = ["--profile", "cpu=0.25,heap=64MiB", "--launcher", "sh", "--", f"echo {version}; exec sleep 1d"]
+        self.owner.cli("requirements", "put", self.NAME, *options, *launch)
+
+    def active(self) -> set[str]:
+        return {held["allocation_id"] for held in self.owner.allocations(self.NAME) if held["state"] == "active"}
+
+    def finish(self) -> None:
+        """With the new program, the same declaration keeps the adopted replicas, and another one moves them."""
+        self.declare("first")
+        self.owner.cli("wait", "job", self.NAME)
+        assert self.active() == self.first, f"the replicas were {self.first}, and are {self.active()}"
+        assert self.logs() == ["first\n"] * self.REPLICAS, self.logs()
+
+        self.declare("second")
+        self.owner.cli("wait", "job", self.NAME)
+        wait_for("the new replicas' output", lambda: self.logs() == ["second\n"] * self.REPLICAS)
+        self.owner.cli("jobs", "delete", self.NAME)
+
+    def logs(self) -> list[str]:
+        return [self.owner.output("logs", self.NAME, "--task", index) for index in range(self.REPLICAS)]
 
 
 class Logins:

@@ -1,4 +1,4 @@
-"""An upgrade of servers, agents and the plug-in under a running Flink application and a running batch.
+"""An upgrade of servers, agents and the plug-in under a running Flink application, batch and service.
 
 The cluster is that of docs/start/first-cluster.md, with a store. No step may restart a process, and after each step every login
 must have its rights, and the history must be unchanged. Then new Flink processes must resume from the checkpoints of old ones.
@@ -20,7 +20,7 @@ from flink.test_recovery import INCREMENTAL
 from harness import PROGRAM, WORK_USER, Sandbox, wait_for
 from harness.releases import LAST_LEVEL, released_program
 
-from .kept_work import Batch, History, Logins, Schedule
+from .kept_work import Batch, History, Logins, Schedule, Service
 
 # The first has the plug-in in its Flink's lib/. The others compile their own.
 AGENTS = ("agent-0", "agent-1", "agent-2")
@@ -73,6 +73,7 @@ class UpgradeUnderFlink:
         app.apply()
 
         self.batch = Batch(self.tenant, sandbox.folder / "batch")
+        self.service = Service(self.tenant)
         # From here on, a start without state would repeat lines of the result.
         wait_for("committed output", lambda: list(app.job.folder.glob("output/*/part-*")))
         self.first_processes = set(sandbox.launched())
@@ -119,6 +120,7 @@ class UpgradeUnderFlink:
     def finish_work(self) -> None:
         self.upgrade_agents()
         self.end_batch()
+        self.service.finish()
         self.store_history()
         self.replace_processes()
         self.apply()
@@ -217,7 +219,8 @@ class UpgradeUnderFlink:
     def end_batch(self) -> None:
         step("a new job runs beside the adopted work, and the batch ends")
         after = ["--after", "batch", "--after", "history-archived-succeeded"]
-        self.tenant.cli("submit", "next", *after, "--launcher", "sh", "--result", "out", "--", "echo new >out")
+        work = ["--setup", "echo new >$SLOTKEEPER_SETUP_DIR/out", "--", "cp $SLOTKEEPER_SETUP_DIR/out ."]
+        self.tenant.cli("submit", "next", *after, "--launcher", "sh", "--result", "out", *work)
         self.batch.finish()
         self.tenant.cli("wait", "job", "next")
         self.tenant.cli("cp", "next:out", self.batch.folder)

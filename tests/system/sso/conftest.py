@@ -5,6 +5,7 @@ import shutil
 import pytest
 from counterparts.keycloak import Keycloak, install_keycloak
 from harness import PATIENCE_SECONDS, Fleet, Sandbox, tools
+from harness.releases import released_program
 from harness.suites import tool
 from playwright.sync_api import expect, sync_playwright
 
@@ -20,6 +21,11 @@ expect.set_options(timeout=PATIENCE_SECONDS * 1000)
 def sso_tools():
     tools.debian("chromium", "openssl", "nft:nftables", "script:bsdutils")
     install_keycloak()
+
+
+@tool
+def last_release():
+    return released_program()
 
 
 @pytest.fixture(scope="session", autouse=True)
