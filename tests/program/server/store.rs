@@ -2,7 +2,7 @@
 //! `tests/system/cluster/test_replication.py`
 //! has the faults of a replicated one.
 
-use slotkeeper_testkit::wait::until;
+use slotkeeper_testkit::wait::{Polling, until};
 
 use std::fs;
 
@@ -69,7 +69,10 @@ fn a_store_that_is_away_fails_no_task_and_a_pool_keeps_its_worker_meanwhile() {
     site.must("pools put b --provider local --min 1 --max 1 --idle-timeout 5s");
     until("both workers run", || site.must("pools workers").matches("running").count() == 2);
     site.must("pools set b --min 0");
-    until("one worker is left", || site.ask(&["pools", "workers"]).as_array().unwrap().len() == 1);
+    let mut polling = Polling::begin();
+    while site.ask(&["pools", "workers"]).as_array().unwrap().len() != 1 {
+        polling.pause_blocking(|| format!("one worker should be left:\n{}", site.must("pools workers")));
+    }
     assert_eq!(site.ask(&["pools", "workers"])[0]["pool"], "a");
     site.prints("mv away mount/store");
     until("the pool is empty", || site.ask(&["pools", "workers"]).as_array().unwrap().is_empty());
