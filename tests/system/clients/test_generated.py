@@ -196,7 +196,7 @@ def test_it_tells_live_allocations_from_ended_ones(fleet, generate, language, na
 
 @pytest.fixture(scope="session")
 def objects(fleet):
-    """Fills the cluster. Returns an existing value for the parameter after each start of a path."""
+    """Fills the cluster. Returns an existing value for the parameter of a path, or after its start."""
     fleet.output("submit", "batch", "--array", "0-1", "--cpus", 1, "--", "sh", "-c", "exit $SLOTKEEPER_TASK_INDEX")
     wait_for("the batch to fail", lambda: fleet.api("/v1/jobs/batch/batch")["status"] == "failed")
     fleet.output("submit", "nightly", "--every", "24h", "--", "true")
@@ -205,6 +205,7 @@ def objects(fleet):
     pipeline = fleet.api("/v1/schedules/staged/run", "POST")["job_id"]
     fleet.output("wait", "job", pipeline)
     fleet.add_person("alice", "research")
+    fleet.output("submit", "service", "--replicas", 1, "--wait", "--", "sleep", "1d")
 
     fleet.api("/v1/jobs/holder", "PUT", {})
     (allocation,) = ids(fleet.api("/v1/jobs/holder/allocations", "POST", {"slots": 1})["allocations"])
@@ -214,6 +215,8 @@ def objects(fleet):
         "/v1/allocations": allocation,
         "/v1/elections": "master",
         "/v1/jobs": "batch",
+        "/v1/jobs/{job_id}/endpoints": "service",
+        "/v1/jobs/{job_id}/replicas": "service",
         "/v1/pipelines": pipeline,
         "/v1/queues": "research",
         "/v1/schedules": "nightly",
@@ -234,7 +237,7 @@ def reads(document, objects):
         if not required:
             yield [operation["operationId"]]
         elif len(required) == 1 and start != path and start in objects:
-            yield [operation["operationId"], objects[start]]
+            yield [operation["operationId"], objects.get(path, objects[start])]
 
 
 @pytest.mark.parametrize("language", DECODING_LANGUAGES)
