@@ -16,7 +16,7 @@ use slotkeeper_state::*;
 use super::{examples, story};
 
 /// The files of released levels, with the BLAKE3 hash of each. Never change a line of this table.
-const FROZEN: [(&str, &str); 10] = [
+const FROZEN: [(&str, &str); 12] = [
     ("values.txt", "d948c1eddba7780441af0756f031c32e150e446cb435846335d9941ef4427df4"),
     ("log-1.txt", "1f75e056a5e20f12bfb28be96b98f1217c608768930b18c2380f4fdac50a96d8"),
     ("values-2.txt", "992ddc6beaca08d91cc531c3f20b117a89a014b4cd9378bf8f0fb592e3a4cf0e"),
@@ -25,8 +25,10 @@ const FROZEN: [(&str, &str); 10] = [
     ("values-5.txt", "57898fa85811bb02a8fb8136583e37d733154aeacc9918a8ca0511d1ca80d697"),
     ("values-6.txt", "4b772e18e462d23e4daf125d50ca1f4ef020bdcd9e748c4a54ae4c12614c4052"),
     ("values-7.txt", "45ddc7760f8247c18da4b2e9bcc46cc3e08e71dbb999f9dc1cbdb00f190218a5"),
+    ("values-8.txt", "94b3ab16a9c64ad918e42d986ce505d97270343d8df7ed2b35b7f75c28361e82"),
     ("logs.txt.gz", "4785e355bec34784717cd94edf6491059129461ef6d2dd8561bb805679076591"),
     ("directories/hashes.txt", "6e3f191f9269afd4e89e309f89884f0bf2869e3360356b286b37570adccd9f49"),
+    ("directories/hashes-8.txt", "498a34cb6b59073907fa9d7cf6a4993873ba5c9bb726082067165e2f30bf109f"),
 ];
 
 const HOW_TO_CHANGE: &str =

@@ -1,7 +1,7 @@
 //! Golden data directories: what a release stored opens whole, with its idempotency keys and fencing tokens.
 //!
-//! `tests/golden/directories/store` writes the archives and a backup, once for each release. `hashes.txt` has
-//! the chain hash and the state hash of each, and both again after a raise to level 7.
+//! `tests/golden/directories/store` writes the archives and a backup, once for each release. The files
+//! `hashes*.txt` have the chain hash and the state hash of each, and both again after a raise to level 7.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -210,9 +210,10 @@ fn has_all(answer: &Value, stored: &Value, deadlines: &[&str]) -> bool {
     }
 }
 
-/// Checks a state against the hashes that release 0.7.0 has computed, before and after a raise to level 7.
+/// Checks a state against the hashes that a release has computed, before and after a raise to level 7.
 fn assert_has_pinned_hashes(name: &str, replica: &Replica) {
-    let pinned = std::fs::read_to_string(golden("hashes.txt")).unwrap();
+    let files = ["hashes.txt", "hashes-8.txt"];
+    let pinned = files.map(|file| std::fs::read_to_string(golden(file)).unwrap()).concat();
     let line = pinned.lines().find_map(|line| line.strip_prefix(&format!("{name} "))).unwrap();
 
     let mut state = replica.read().clone();
@@ -231,7 +232,9 @@ fn stored_replica(folder: &Path) -> Replica {
 }
 
 fn opens_whole_and_goes_on(name: &str) {
-    assert_has_pinned_hashes(name, &stored_replica(unpacked(name).path()));
+    let stored = stored_replica(unpacked(name).path());
+    assert_has_pinned_hashes(name, &stored);
+    let first_level = stored.read().feature_level().max(FeatureLevel::OLDEST_SERVED);
 
     let assert_whole = |server: &Stored, level: FeatureLevel| {
         assert_eq!(server.read("/v1/cluster")["feature_level"], level.0, "{name}");
@@ -240,10 +243,11 @@ fn opens_whole_and_goes_on(name: &str) {
         server.assert_state_is_whole();
     };
     let server = Stored::open(name);
-    assert_whole(&server, FeatureLevel::SEVEN);
+    assert_whole(&server, first_level);
 
     let (_, finalized) = server.ask("POST", "/v1/cluster/finalize-upgrade", "", "");
-    assert_eq!(finalized, json!({"feature_level": FeatureLevel::NEWEST.0, "previous_feature_level": 7}));
+    let levels = json!({"feature_level": FeatureLevel::NEWEST.0, "previous_feature_level": first_level.0});
+    assert_eq!(finalized, levels);
 
     // First from the release's snapshot and the log, then from a snapshot of the new level.
     let server = server.kill_and_restart();
@@ -304,8 +308,14 @@ fn the_directories_of_level_7_open_whole_and_go_on() {
 }
 
 #[test]
+fn the_directories_of_level_8_open_whole_and_go_on() {
+    opens_whole_and_goes_on("0.8.0-killed");
+    opens_whole_and_goes_on("0.8.0-stopped");
+}
+
+#[test]
 fn the_backup_of_each_release_is_restored_with_its_work_on_hold_and_finalized() {
-    for release in ["bdb4f87", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"] {
+    for release in ["bdb4f87", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"] {
         let (name, backup) = (format!("{release}.backup"), Replica::new());
         backup.install(&std::fs::read(golden(&name)).unwrap()).unwrap();
         assert_has_pinned_hashes(&name, &backup);
