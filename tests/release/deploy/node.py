@@ -58,7 +58,8 @@ def start_names_and_services(sandbox):
 
 def make_volume(name):
     """The node has no storage class. A volume of the kind `local` gets the pod's fsGroup, as a cloud's disk does."""
-    folder = Path(os.environ["NODE_FOLDER"], name)
+    # The node removes its own folder at the end.
+    folder = Path(os.environ["KUBECONFIG"]).with_name(name)
     (folder / "lost+found").mkdir(parents=True)
 
     on_node = {"key": "kubernetes.io/hostname", "operator": "In", "values": ["node1"]}
