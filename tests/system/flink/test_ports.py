@@ -32,21 +32,30 @@ def listening_ports(pid: int) -> set[int]:
     return {int(row[1].split(":")[1], 16) for row in rows if row[3] == "0A" and f"socket:[{row[9]}]" in sockets}
 
 
-def shakes_hands(port: int, client: ssl.SSLContext) -> bool:
-    """Flink uses TLS 1.2, in which a server refuses a client's certificate within the handshake."""
-    with socket.create_connection(("127.0.0.1", port), timeout=60) as connection:
-        try:
-            client.wrap_socket(connection).close()
-        except ssl.SSLError, ConnectionError:
-            return False
-    return True
+def shake_hands(port: int, client: ssl.SSLContext) -> ssl.SSLSocket:
+    return client.wrap_socket(socket.create_connection(("127.0.0.1", port), timeout=60))
+
+
+def check_welcome(port: int, key: str) -> None:
+    """Only in TLS 1.2 does a complete handshake show that the server has accepted the key."""
+    client = tls_client(key)
+    client.maximum_version = ssl.TLSVersion.TLSv1_2
+    shake_hands(port, client).close()
+
+
+def check_refusal(port: int, client: ssl.SSLContext) -> None:
+    """In TLS 1.2, a server refuses a client's certificate within the handshake. In TLS 1.3, the first read gets its alert."""
+    for version in (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3):
+        client.maximum_version = version
+        with pytest.raises((ssl.SSLError, ConnectionError)), shake_hands(port, client) as connection:
+            assert connection.version() == "TLSv1.3", f"port {port} has accepted a stranger"
+            connection.recv(1)
 
 
 def check_ports_need_the_key(fleet: FlinkFleet, cluster: Launched, other_key: str) -> None:
     # These clients trust any server, so that only the cluster can refuse.
     other = tls_client(other_key)
     other.verify_mode = ssl.CERT_NONE
-    clients = [tls_client(cluster.key()), tls_client(), other]
 
     # A JobManager has REST, RPC, blobs and metrics. A TaskManager has RPC, data and metrics.
     for processes, count in [(cluster.jobmanagers(), 4), (cluster.taskmanagers(), 3)]:
@@ -55,7 +64,9 @@ def check_ports_need_the_key(fleet: FlinkFleet, cluster: Launched, other_key: st
             ports = listening_ports(fleet.pid_of(held))
             assert len(ports) == count
             for port in ports:
-                assert [shakes_hands(port, client) for client in clients] == [True, False, False], (held["job_id"], port)
+                check_welcome(port, cluster.key())
+                check_refusal(port, tls_client())
+                check_refusal(port, other)
 
 
 def guide_fleet(sandbox: Sandbox, flink: Flink) -> FlinkFleet:
@@ -163,7 +174,7 @@ def test_an_application_gets_tls_with_its_next_restart_and_a_file_switches_it_of
     step("the file opens them, and a rollback closes them with the same key")
     assert app.apply(tls=False)["web_ui"].startswith("http://") and app.checkpoint()
     assert app.verb("rollback")["web_ui_needs_key"] and app.key() == key
-    assert not shakes_hands(urlsplit(app.listed()["web_ui"]).port, tls_client())
+    check_refusal(urlsplit(app.listed()["web_ui"]).port, tls_client())
     app.finish()
 
 
@@ -175,7 +186,9 @@ def test_an_option_of_the_user_opens_only_its_own_side(sandbox: Sandbox, flink: 
     assert http(f"{started['web_ui']}/config", timeout=60)["flink-version"]
 
     internal = listening_ports(fleet.pid_of(cluster.leader())) - {urlsplit(started["web_ui"]).port}
-    assert [shakes_hands(port, tls_client(cluster.key())) for port in internal] == [True] * 3
+    assert len(internal) == 3
+    for port in internal:
+        check_welcome(port, cluster.key())
 
 
 def test_two_owners_without_accounts_share_a_storage_directory(sandbox: Sandbox, flink: Flink) -> None:
