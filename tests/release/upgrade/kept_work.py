@@ -63,7 +63,7 @@ class Service:
         self.owner.cli("requirements", "put", self.NAME, *options, *launch)
 
     def active(self) -> set[str]:
-        return {held["allocation_id"] for held in self.owner.allocations(self.NAME) if held["state"] == "active"}
+        return {key for key, held in self.owner.allocations(self.NAME).items() if held["state"] == "active"}
 
     def finish(self) -> None:
         """With the new program, the same declaration keeps the adopted replicas, and another one moves them."""
