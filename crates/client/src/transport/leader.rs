@@ -145,9 +145,14 @@ impl Client {
                 self.leader_probes().findings().detour = Some(detour);
             }
 
+            // The client forgets the id of a failed server. Then only the leader's own answer counts.
+            let has_other_leader = match (node, answer.and_then(|answer| answer.leader)) {
+                (_, None) => false,
+                (Some(node), Some(leader)) => leader != node,
+                (None, leader) => leader == answer.and_then(|answer| answer.node),
+            };
+
             // A server that still answers finishes the call itself. It gets more time on a slow link.
-            let leader = answer.and_then(|answer| answer.leader);
-            let has_other_leader = leader.zip(node).is_some_and(|(leader, node)| leader != node);
             let limit = PROBE_TIME + (began.elapsed() * 4).min(PROBE_INTERVAL_MAX * 2);
             if has_other_leader && identify(self.transport(), address, limit).await.is_none() {
                 return;
