@@ -82,7 +82,8 @@ fn a_restore_repeats_no_work_until_it_is_resumed_and_keeps_the_holds_of_users() 
     site.prints("sk backup backup; touch out.finished; sk wait job next");
     assert!(restore(&mut site).contains("(batches: 4, schedules: 2)"));
     until("the agent has returned", || batch(&site, "finished")["running"] == 0);
-    assert!(site.prints("sk status || true").contains("ALARM work_on_hold"));
+    let status = site.prints("sk status || true");
+    assert!(status.contains("ALARM work_on_hold") && !status.contains("schedule_runs_skipped"), "{status}");
     assert!(site.must("jobs explain next").contains("on hold after a restore"));
 
     // A task that still runs is not disturbed.

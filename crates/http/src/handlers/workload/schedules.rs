@@ -301,8 +301,10 @@ pub(crate) const ALARM: &str = "schedule_runs_skipped";
 /// Names only the schedules that `actor` may see.
 pub(crate) fn alarm(state: &DomainState, actor: &Actor) -> Option<Alarm> {
     const NAMED_MAX: usize = 20;
-    let is_visible = |name: &&ScheduleName| visible(state, actor, name).is_ok();
-    let mut names = state.schedule_index().missing_runs.iter().filter(is_visible);
+    // After a restore, no run need have been due. The alarm `work_on_hold` reports those schedules.
+    let is_reported =
+        |name: &&ScheduleName| visible(state, actor, name).is_ok_and(|own| !own.is_paused_by_restore());
+    let mut names = state.schedule_index().missing_runs.iter().filter(is_reported);
     let named: Vec<_> = names.by_ref().take(NAMED_MAX).map(|name| format!("`{name}`")).collect();
     if named.is_empty() {
         return None;
