@@ -3,6 +3,7 @@
 import collections
 import json
 import math
+import re
 import tempfile
 import time
 from dataclasses import dataclass
@@ -12,6 +13,7 @@ from pathlib import Path
 from audit import Audit
 from copies import copies_with
 from harness import Person
+from hosts import AGENTS
 
 BOOTED_AT = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
 # The cluster's time stands still during an outage of the servers, and then catches up.
@@ -69,6 +71,23 @@ class Records:
             self.audit.expect(not is_repeated, f"a task of {job} ran again after {attempt}")
             peers = [other for other in attempts if batch["gang"] and other["attempt"] == attempt["attempt"]]
             self.check_attempt(job, attempt, peers)
+            self.check_single_copy(job, attempt, [other for other in attempts if other["task"] == attempt["task"]])
+
+    def check_single_copy(self, job: str, attempt: dict, attempts_of_task: list[dict]) -> None:
+        """A frozen copy keeps the task's lock, but must never run again."""
+        record = self.of(attempt)
+        if any(line.endswith(" twice") for line in record.lines):
+            is_excused = any(self.was_frozen_for_good(other, record.time_of(0)) for other in attempts_of_task)
+            self.counts["starts beside a frozen copy"] += is_excused
+            self.audit.expect(is_excused, f"two copies ran at once: {job} has {attempt}, and its record {record.lines}")
+
+    def was_frozen_for_good(self, attempt: dict, moment: float) -> bool:
+        if attempt["task_manager_id"] not in AGENTS or self.of(attempt).end:
+            return False
+
+        log = self.audit.hosts.sandbox.log(attempt["task_manager_id"])
+        kill = re.search(rf"^(\S+) .* frozen for ([0-9.]+) s, .* then killed.*{attempt['allocation_id']}", log, re.MULTILINE)
+        return kill is not None and 0 <= datetime.fromisoformat(kill[1]).timestamp() - moment <= float(kill[2])
 
     def check_attempt(self, job: str, attempt: dict, peers: list[dict]) -> None:
         record, faults = self.of(attempt), self.faults_during(attempt)
@@ -81,7 +100,6 @@ class Records:
             self.counts[f"{attempt['outcome']}/{record.end or 'no end'}"] += 1
         place = [job, str(attempt["task"]), str(attempt["attempt"]), attempt["task_manager_id"]]
         expect(record.words_after("start") in (place, []), "another task has run")
-        expect(not any(line.endswith(" twice") for line in record.lines), "two copies ran at once")
         expect(attempt["outcome"] != "succeeded" or record.end == "done", "an unfinished task has succeeded")
         if attempt["cause"] == "exited" and record.end:
             expect(attempt["exit_code"] == int(record.words_after("end")[1]), "the exit status differs")
