@@ -1,4 +1,4 @@
-"""What the upgrade must keep beside a Flink application: a batch, a service, logins, history and a schedule. Each checks itself."""
+"""What the upgrade must keep beside a Flink application: a batch, a service, logins, history and a schedule."""
 
 import copy
 import shutil
