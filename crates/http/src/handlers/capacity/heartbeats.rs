@@ -81,19 +81,20 @@ pub(crate) async fn renew_lease(
 /// The setting, or longer for an idle TaskManager, a large fleet or an overloaded leader. Three heartbeats
 /// still fit into a lease.
 fn interval_ms(app: &App, lease_ms: u64, is_idle: bool) -> u64 {
-    let longest_ms = lease_ms / 3;
-    if app.fitness().is_some_and(Fitness::is_overloaded) {
-        return longest_ms;
-    }
-
-    // An idle TaskManager has no work to freeze. The mass-loss guard allows for half an interval more.
+    let is_overloaded = app.fitness().is_some_and(Fitness::is_overloaded);
     let state = app.state();
     let setting_ms = state.settings().heartbeat_interval_ms;
-    let usual_ms = if is_idle { setting_ms * 3 / 2 } else { setting_ms };
+    let usual_ms = match (is_overloaded, is_idle) {
+        // A drain ends only with a heartbeat, so a long lease must not make the interval minutes long.
+        (true, _) => setting_ms * 10,
+        // An idle TaskManager has no work to freeze. The mass-loss guard allows for half an interval more.
+        (false, true) => setting_ms * 3 / 2,
+        (false, false) => setting_ms,
+    };
 
     // One millisecond for each TaskManager makes a thousand heartbeats a second.
     let for_fleet_ms = u64::from(state.indexes().capacity().task_managers());
-    usual_ms.max(for_fleet_ms).min(longest_ms)
+    usual_ms.max(for_fleet_ms).min(lease_ms / 3)
 }
 
 /// Reports which allocations a TaskManager has started and which have failed.
