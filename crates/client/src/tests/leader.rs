@@ -38,7 +38,8 @@ async fn no_call_goes_to_a_leader_that_is_out_of_reach() {
 #[tokio::test]
 async fn a_silent_server_that_has_never_named_itself_is_left_once_another_one_leads() {
     let silent = ScriptedServer::start(|_| Reply::Hang).await;
-    let (follower, leader) = (server(1).await, server(3).await);
+    let follower = server(1).await;
+    let leader = server(3).await;
     let mut options = ClientOptions::new([silent.url(), follower.url(), leader.url()]);
     // As with a heartbeat, no time is left after a try that times out.
     options.try_timeout = options.deadline;
