@@ -6,7 +6,6 @@ import abc
 import collections
 import secrets
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 from counterparts.kafka import Kafka
@@ -14,6 +13,7 @@ from harness import Sandbox, wait_for
 from streaming.production import Installation, Systems, Traffic, s3_options
 
 KEYS = 5000
+STATE_BYTES = 20_000_000
 WORKING_TASKMANAGERS = 2
 PROCESS_MEMORY = "1600m"
 # The tuned rival and Slotkeeper's recipe both have these.
@@ -26,22 +26,6 @@ QUICK_RESTART = {
 }
 # The cooldown would only make one event wait for the previous one.
 ADAPTIVE = {"jobmanager.scheduler": "adaptive", "jobmanager.adaptive-scheduler.executing.cooldown-after-rescaling": "0s"}
-# Its output is that of java/Counts.java.
-QUERY = """
-CREATE TABLE numbers (line STRING, arrival AS PROCTIME()) WITH (
-  {kafka}, 'topic' = '{name}-in',
-  'scan.startup.mode' = 'earliest-offset', 'properties.isolation.level' = 'read_committed');
-
-CREATE TABLE counts (line STRING) WITH (
-  {kafka}, 'topic' = '{name}-out',
-  'sink.delivery-guarantee' = 'exactly-once', 'sink.transactional-id-prefix' = '{name}',
-  'properties.transaction.timeout.ms' = '900000');
-
-INSERT INTO counts
-SELECT line || ' ' || CAST(COUNT(*) OVER (
-  PARTITION BY MOD(CAST(line AS INT), {keys}) ORDER BY arrival ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW) AS STRING)
-FROM numbers WHERE line <> 'version {version}';
-"""
 
 
 class TimedTraffic(Traffic):
@@ -93,8 +77,6 @@ class TimedTraffic(Traffic):
 @dataclass(frozen=True)
 class Workload:
     name: str
-    state_mb: int = 20
-    is_sql: bool = False
     is_adaptive: bool = False
     slots: int = 1
 
@@ -128,16 +110,8 @@ class Job:
 
     def new_arguments(self) -> list[str]:
         """The arguments of a new version of java/Counts.java."""
-        state = [f"keys={KEYS}", f"bytes={self.workload.state_mb * 1_000_000 // KEYS}"]
+        state = [f"keys={KEYS}", f"bytes={STATE_BYTES // KEYS}"]
         return [f"name={self.traffic.name}", f"bootstrap.servers={self.broker}", *state, f"version={secrets.token_hex(3)}"]
-
-    def new_query(self, folder: Path) -> Path:
-        """Writes a version of the query that differs in a constant."""
-        kafka = f"'connector' = 'kafka', 'format' = 'raw', 'properties.bootstrap.servers' = '{self.broker}'"
-        kafka += ", 'properties.enable.metrics.push' = 'false'"
-        file = folder / "counts.sql"
-        file.write_text(QUERY.format(kafka=kafka, name=self.traffic.name, keys=KEYS, version=secrets.token_hex(3)))
-        return file
 
     def change_parallelism(self) -> None:
         """Alternates between all slots of the working TaskManagers and one fewer."""

@@ -28,8 +28,10 @@ class Defaults(System):
         self.upgrade()
 
     def file_keys(self) -> dict[str, Any]:
-        keys = {
+        return {
             "name": self.app.name,
+            "jar": self.laptop.copy(self.job.flink.jobs),
+            "class": "Counts",
             "jars": [self.laptop.copy(jar) for jar in self.job.flink.connector],
             "storage_dir": self.job.storage,
             "parallelism": self.job.parallelism,
@@ -39,9 +41,6 @@ class Defaults(System):
             "env": S3_VARIABLES,
             "config": self.job.options,
         }
-        if not self.job.workload.is_sql:
-            keys |= {"jar": self.laptop.copy(self.job.flink.jobs), "class": "Counts"}
-        return keys
 
     def rest(self, path: str) -> Any:
         return self.app.rest(path)
@@ -59,10 +58,7 @@ class Defaults(System):
         """Slotkeeper gets no help."""
 
     def upgrade(self) -> None:
-        if self.job.workload.is_sql:
-            self.app.apply(sql=self.job.new_query(self.laptop.folder).name)
-        else:
-            self.app.apply(args=self.job.new_arguments())
+        self.app.apply(args=self.job.new_arguments())
 
     def rescale(self) -> None:
         self.app.apply(parallelism=self.job.parallelism)

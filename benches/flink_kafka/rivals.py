@@ -155,8 +155,6 @@ class Rival(System):
 
     def new_program(self) -> list[str]:
         """The class and the arguments of a new version."""
-        if self.job.workload.is_sql:
-            return ["Query", str(self.job.new_query(self.sandbox.folder))]
         return ["Counts", *self.job.new_arguments()]
 
     def result_of(self, operation: str) -> dict[str, Any]:
