@@ -45,6 +45,8 @@ pub enum Reply {
     WithHeaders(u16, Value, Vec<(&'static str, String)>),
     /// A status and a body that is not JSON.
     Text(u16, &'static str),
+    /// A download.
+    Bytes(&'static [u8]),
     /// Closes the connection without an answer.
     Disconnect,
     /// Never answers.
@@ -183,11 +185,12 @@ type Performed = Pin<Box<dyn Future<Output = Result<Response<Full<Bytes>>, Cut>>
 fn perform(reply: Reply) -> Performed {
     Box::pin(async move {
         let (status, body, headers, media_type) = match reply {
-            Reply::Json(status, body) => (status, body.to_string(), Vec::new(), "application/json"),
+            Reply::Json(status, body) => (status, body.to_string().into(), Vec::new(), "application/json"),
             Reply::WithHeaders(status, body, headers) => {
-                (status, body.to_string(), headers, "application/json")
+                (status, body.to_string().into(), headers, "application/json")
             }
-            Reply::Text(status, text) => (status, text.to_owned(), Vec::new(), "text/plain"),
+            Reply::Text(status, text) => (status, text.into(), Vec::new(), "text/plain"),
+            Reply::Bytes(bytes) => (200, Bytes::from(bytes), Vec::new(), "application/octet-stream"),
             Reply::Disconnect => return Err(Cut),
             Reply::Hang => match std::future::pending::<Infallible>().await {},
             Reply::After(pause, reply) => {
@@ -199,6 +202,6 @@ fn perform(reply: Reply) -> Performed {
         for (name, value) in headers {
             response = response.header(name, value);
         }
-        Ok(response.body(Full::new(Bytes::from(body))).unwrap())
+        Ok(response.body(Full::new(body)).unwrap())
     })
 }

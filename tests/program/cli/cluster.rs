@@ -1,4 +1,4 @@
-//! `status`, `members`, `transfer-leadership`.
+//! `status`, `members`, `transfer-leadership`, `backup`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -300,4 +300,22 @@ async fn finalize_upgrade_fails_while_the_leader_is_not_upgraded() {
     run(&several(answers).await, &["finalize-upgrade"]).await.assert_status(1).assert_err(&[
         "error: the cluster stays at feature level 7: member 1 runs 0.7.0; upgrade every server first",
     ]);
+}
+
+/// A new cluster records its store a moment after its first election, which can be during a backup.
+#[tokio::test]
+async fn a_backup_counts_if_the_cluster_records_its_store_meanwhile() {
+    let server = ScriptedServer::start(|asked| match asked.line().as_str() {
+        "GET /v1/backup" => Reply::Bytes(include_bytes!("../../golden/directories/bdb4f87.backup")),
+        "POST /v1/backup/confirm" if asked.body["with_store"] == true => {
+            Reply::ok(json!({"confirmed_at": "2027-01-01T00:00:00.000Z"}))
+        }
+        _ => Reply::problem(400, "invalid_request", false),
+    })
+    .await;
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("backup");
+
+    run(&server, &["backup", file.to_str().unwrap()]).await.assert_status(0).assert_err(&[]);
+    assert_eq!(server.count("POST /v1/backup/confirm"), 1);
 }

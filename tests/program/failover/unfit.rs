@@ -186,6 +186,7 @@ async fn the_age_of_a_backup_outlives_the_leader_that_gave_it() {
     let ended =
         program::run(cluster.folder(), &["--servers", &cluster.api_addrs().join(","), "backup", &file]);
     assert_eq!(ended.status, Some(0), "{}", ended.said);
+    assert!(!ended.said.contains("has not noted it"), "{}", ended.said);
 
     cluster.kill(cluster.leader().await);
     for address in cluster.api_addrs() {

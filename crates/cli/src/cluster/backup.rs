@@ -75,7 +75,8 @@ pub(crate) async fn run(options: &Backup, context: &Context) -> Result<(), Failu
         return Ok(());
     }
 
-    if let Err(error) = context.client.confirm_backup(contents.store_objects.is_some()).await {
+    // A state without a replicated store is whole, even if the cluster has recorded one since.
+    if let Err(error) = context.client.confirm_backup(true).await {
         context
             .printer
             .talk(&format!("warning: the backup is complete, but the cluster has not noted it: {error}"));
