@@ -173,7 +173,8 @@ run_step() {
   local name=$1 limit=$2 start=$SECONDS state=passed
   say "===== $name"
   [ "$((BUDGET - SECONDS))" -ge "$limit" ] || limit=$((BUDGET > SECONDS ? BUDGET - SECONDS : 1))
-  nice -n "${3:-0}" timeout --kill-after 30 "$limit" bash "$TOP/.ci/$TIER" --step "$name" </dev/null &
+  nice -n "${3:-0}" timeout --kill-after 30 "$limit" bash "$TOP/.ci/$TIER" --step "$name" \
+    </dev/null > >(tee "$OUTPUTS/$name") 2>&1 &
   wait $! || state="FAILED ($?)"
   printf '%-15s %5d s  %s\n' "$name" $((SECONDS - start)) "$state" >>"$RESULTS"
 }
@@ -192,6 +193,16 @@ await_lanes() {
   find "$LANES" -type f -exec cat {} \; -delete
 }
 
+# The causes come last, because a CI service may keep only the end of the output.
+repeat_failures() {
+  local name
+  awk '/FAILED/ { print $1 }' "$RESULTS" | while read -r name; do
+    say "===== FROM THE FAILED STEP $name"
+    grep --text --after-context 2 -E 'panicked at|^(VIOLATION|INVALID|FAILED|error)' "$OUTPUTS/$name" |
+      cut -c 1-500 | head -n 15 || true
+  done
+}
+
 say_seed() { say "seed $CI_SEED; repeat it with CI_SEED=$CI_SEED bash .ci/$TIER"; }
 
 run_all() {
@@ -200,7 +211,8 @@ run_all() {
   CI_NOT_DONE=$(mktemp)
   RESULTS=$(mktemp)
   LANES=$(mktemp -d)
-  trap 'rm -rf "$CI_NOT_DONE" "$RESULTS" "$LANES"' EXIT
+  OUTPUTS=$(mktemp -d)
+  trap 'rm -rf "$CI_NOT_DONE" "$RESULTS" "$LANES" "$OUTPUTS"' EXIT
   trap end_with_steps INT TERM
   while read -r name limit lane _; do
     case "$lane" in
@@ -226,6 +238,7 @@ run_all() {
   [ ! -s "$CI_NOT_DONE" ] || { say "===== NOT DONE ON THIS MACHINE"; cat "$CI_NOT_DONE"; }
   pending=$(pending_steps)
   [ -z "$pending" ] || { say "===== NOT RECORDED AS PASSED"; echo "$pending"; }
+  repeat_failures
   [ "$(wc -l <"$RESULTS")" = "$(wc -l <<<"$STEPS")" ] && ! grep -q FAILED "$RESULTS"
 }
 
