@@ -69,6 +69,8 @@ async fn spares_commit_and_placement_reach_the_request_the_difference_and_get() 
         assert_eq!(difference(&secured, &keys.replace(from, to)).lines().last(), Some(last_line));
     }
 
+    // This worker sends no heartbeats.
+    secured.run(ADMIN, "settings set heartbeat_timeout=10m");
     let worker = json!({"task_manager_id": "a", "session_id": "s", "address": "a", "slots": 4, "labels": {"pool": "steady"}});
     secured.json(ADMIN, "POST /v1/task-managers", &worker).await;
     for (from, to, restarts) in [(": 2", ": 3", true), ("early", "when_safe", false)] {

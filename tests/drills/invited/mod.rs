@@ -157,8 +157,9 @@ impl Site {
     }
 
     fn node_id(&self, server: u8) -> u64 {
-        let members = self.members();
-        members.iter().find(|member| member["api_addr"] == self.address(server)).unwrap()["node_id"]
+        let cluster: Value = serde_json::from_str(&self.run("admin", "members list -o json")).unwrap();
+        let mut members = cluster["members"].as_array().unwrap().iter();
+        members.find(|member| member["api_addr"] == self.address(server)).unwrap()["node_id"]
             .as_u64()
             .unwrap()
     }
