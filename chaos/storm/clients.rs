@@ -334,7 +334,8 @@ impl Client {
             return self.caller.write(call, key, body, self.patience).await;
         };
 
-        let client = library.with_limits(self.patience, TRY_TIMEOUT).with_idempotency_key(key);
+        // The library stops pipelining when calls come near their timeout, as short ones do on a busy machine.
+        let client = library.with_limits(LAST_PATIENCE, LAST_PATIENCE / 2).with_idempotency_key(key);
         let text = body.to_string();
         let answer = if *verb == "release" {
             client
