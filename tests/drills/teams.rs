@@ -125,7 +125,8 @@ async fn a_tenant_in_a_nested_queue_follows_the_tutorial() {
             "dev restart" => secured.cluster.start_server(killed),
             line => {
                 // Machines are the operator's part.
-                let token = if line.starts_with("workers ") { ADMIN } else { red.as_str() };
+                let is_of_machines = line.starts_with("workers ") || line.starts_with("wait worker ");
+                let token = if is_of_machines { ADMIN } else { red.as_str() };
                 let expected = expected.replace("default", "red").replace("127.0.0.1:", "127");
                 // A token gives its jobs an owner.
                 let expected = expected.replace("PENDING  CREATED", "PENDING  CREATED  OWNER  NAME");
