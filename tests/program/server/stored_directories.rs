@@ -241,6 +241,8 @@ fn opens_whole_and_goes_on(name: &str) {
         server.assert_state_is_whole();
         server.assert_keys_replay();
         server.assert_state_is_whole();
+        let said = server.running.said();
+        assert!(!said.contains("store_cleanup_failed") && !said.contains("store_unavailable"), "{said}");
     };
     let server = Stored::open(name);
     assert_whole(&server, first_level);

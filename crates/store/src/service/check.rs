@@ -75,7 +75,15 @@ async fn check_once(host: &dyn Host, service: &StoreService) -> Result<bool, Ser
     }
 
     locked(&service.health).get_or_insert_with(|| Health::new(Instant::now()));
-    match service.store()? {
+    let follows = host.knows_leader() && !host.is_leader();
+    let store = match (service.stores.known(), service.stores.own_location()) {
+        // A leader without the option hands over to a server that can use its store, which then records it.
+        (ClusterStore::Unrecorded, Some(location)) if follows => {
+            Store::Shared(service.stores.shared(location)?)
+        }
+        _ => service.store()?,
+    };
+    match store {
         Store::Shared(store) => check_shared(host, service, &store).await,
         Store::Replicated(store) => {
             // The leader reports on the copies of the others.
@@ -95,7 +103,7 @@ async fn check_shared(
     let cluster = cluster.map(|id| id.to_string()).unwrap_or_default();
     let term = format!("{cluster} {term}\n");
 
-    let stored = service.note_read(read_term(host, service, store).await)?;
+    let stored = service.note_read(read_term(service, store).await)?;
     let has_term = stored.as_ref().is_some_and(|stored| stored == term.as_bytes());
     if stored.is_some_and(|stored| !stored.starts_with(cluster.as_bytes())) {
         if !service.has_other_cluster(host) {
@@ -118,16 +126,9 @@ async fn check_shared(
     Ok(true)
 }
 
-async fn read_term(
-    host: &dyn Host,
-    service: &StoreService,
-    store: &SharedStore,
-) -> Result<Option<bytes::Bytes>, StoreError> {
-    let is_unrecorded = || service.stores.known().record().is_none();
-    if is_unrecorded() {
-        // A server that is still catching up cannot tell whether the cluster has recorded a store.
-        let may_create = host.is_leader() && host.read_barrier().await.is_ok() && is_unrecorded();
-        store.prepare(may_create).await?;
+async fn read_term(service: &StoreService, store: &SharedStore) -> Result<Option<bytes::Bytes>, StoreError> {
+    if service.stores.known().record().is_none() {
+        store.prepare(false).await?;
     }
     store.check_marker().await?;
     store.get(TERM_KEY).await

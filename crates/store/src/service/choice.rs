@@ -5,9 +5,9 @@
 //! | names a store | not given | the recorded store |
 //! | names a store | of the same kind | the recorded store, by the option's path |
 //! | names a store | another kind, or `off` | none, until the leader has changed the store |
-//! | undecided, in a new cluster | not `off` | none, until the leader has recorded one |
-//! | missing | a folder or a bucket | that location |
-//! | missing | not given, or `replicated` | its own folder, if it is the only server |
+//! | undecided, or missing | not `off` | none, until the leader has recorded one |
+//!
+//! A missing record stays missing if the cluster has several servers and their option is not given.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -118,14 +118,10 @@ impl Stores {
 
     /// The store to use, if one [exists](Self::exists).
     pub(super) fn current(&self) -> Result<Store, StoreError> {
-        match self.known() {
-            ClusterStore::Recorded { record, .. } => self.open(self.place_of(&record)?, record.id),
-            // Callers retry as after an election.
-            ClusterStore::Undecided => Err(StoreError::NotLeader),
-            ClusterStore::Unrecorded => match self.own_location() {
-                Some(location) => self.shared(location).map(Store::Shared),
-                None => self.local_folder().map(Store::Shared),
-            },
+        match self.known().record() {
+            Some(record) => self.open(self.place_of(record)?, record.id),
+            // The leader may not have created the folder yet. Callers retry as after an election.
+            None => Err(StoreError::NotLeader),
         }
     }
 
@@ -156,16 +152,14 @@ impl Stores {
     /// The files of a store as this server sees them, whatever its id.
     pub(super) fn files_at(&self, place: &StorePlace) -> Result<SharedStore, StoreError> {
         match place {
-            StorePlace::Replicated => self.local_folder(),
+            StorePlace::Replicated => {
+                self.shared(&self.reserve.data_dir.join(STORE_FOLDER).to_string_lossy())
+            }
             StorePlace::Shared(location) => self.shared(location),
         }
     }
 
-    fn local_folder(&self) -> Result<SharedStore, StoreError> {
-        self.shared(&self.reserve.data_dir.join(STORE_FOLDER).to_string_lossy())
-    }
-
-    fn shared(&self, location: &str) -> Result<SharedStore, StoreError> {
+    pub(super) fn shared(&self, location: &str) -> Result<SharedStore, StoreError> {
         let mut used = locked(&self.shared);
         if let Some((_, store)) = used.iter().find(|(known, _)| known == location) {
             return Ok(store.clone());
