@@ -41,10 +41,10 @@ class Servers:
             self.current = listed[0]
 
     def leave(self, server: Server) -> None:
-        if self.current == server and (others := self._others(server)):
+        if self.current == server and (others := self.others(server)):
             self.current = others[0]
 
-    def _others(self, server: Server) -> list[Server]:
+    def others(self, server: Server) -> list[Server]:
         """The other servers, beginning with the next."""
         listed = list(dict.fromkeys(self.listed))
         if server not in listed:
@@ -55,7 +55,7 @@ class Servers:
     def note_answer(self, server: Server, headers: HTTPMessage) -> None:
         """Looks for the leader in the background if the answer was relayed."""
         self._node_ids[server] = headers[FORWARDED_BY] or headers[NODE]
-        leader, others = headers[LEADER], self._others(server)
+        leader, others = headers[LEADER], self.others(server)
         if not (headers[FORWARDED_BY] and leader and others):
             return
         if leader == self._sought_leader and time.monotonic() < self._search_at:
@@ -83,7 +83,7 @@ class Servers:
     @contextmanager
     def connect(self, server: Server, timeout: float, wait: float, *, is_patient: bool) -> Iterator[HTTPConnection]:
         """The connection for one try. Unless it is patient, it fails early at a silent server if there are others."""
-        others = [] if is_patient else self._others(server)
+        others = [] if is_patient else self.others(server)
         connect_timeout = min(timeout, self._connect_timeout) if others else timeout
         # A change of the CA file ends the connections that the old CAs have verified.
         key = (server, self._trust())

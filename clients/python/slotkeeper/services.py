@@ -6,16 +6,20 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from pathlib import PurePath
 from typing import Any, TypedDict, cast
 
 from .batches import SETUP_FAILED, setup_advice
 from .jobs import POLL_PAUSE_MAX, Jobs, job_path, pause
-from .transport import Refused, SlotkeeperError, Unavailable
+from .servers import Server
+from .transport import Refused, Request, Retry, SlotkeeperError, Unavailable
 from .values import JobRef, seconds, warn
 
 # Seconds. A silent server is noticed only afterwards, and a replica stops five seconds after it has left the list.
 ENDPOINTS_WAIT = 2.0
+# Seconds for which an answer may be overdue before the other servers are asked for their own copies of the list.
+ENDPOINTS_SILENCE = 1.0
 
 
 class HealthCheck(TypedDict, total=False):
@@ -180,7 +184,8 @@ class Services(Jobs):
         while True:
             asked_at = time.monotonic()
             with suppress(Unavailable):
-                read = self.request("GET", f"{path}&after={after}", wait=ENDPOINTS_WAIT)
+                try_once = partial(self._try_endpoints, job_id, after)
+                read = self._retry("GET", f"{path}&after={after}", None, None, ENDPOINTS_WAIT, try_once=try_once)
 
                 # A server without a leader may be behind. A leader's list counts even so, as after a restore.
                 if read["revision"] > after or not read.get("last_known"):
@@ -195,3 +200,22 @@ class Services(Jobs):
             # A server that has too many waiting requests answers at once.
             if time.monotonic() < asked_at + POLL_PAUSE_MAX:
                 pause(asked_at - began)
+
+    def _try_endpoints(
+        self, job_id: JobRef, after: int, server: Server, request: Request, timeout: float, *, is_patient: bool
+    ) -> Any:
+        """The followers still get the changes of a leader that the client cannot reach, so they are asked after a failed try."""
+        others = self._servers.others(server)
+        if others and not is_patient:
+            timeout = min(timeout, ENDPOINTS_WAIT + ENDPOINTS_SILENCE)
+        answer = self._try_once(server, request, timeout, is_patient=is_patient)
+
+        if isinstance(answer, Retry):
+            stale = Request("GET", f"{job_path(job_id)}/endpoints?consistency=stale", request.headers)
+            for other in others:
+                # A follower that is behind may not know the service yet.
+                with suppress(Refused):
+                    copy = self._try_once(other, stale, ENDPOINTS_SILENCE, is_patient=True)
+                    if not isinstance(copy, Retry) and copy["revision"] > after:
+                        return copy
+        return answer

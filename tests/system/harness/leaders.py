@@ -25,6 +25,8 @@ class MockServer(ThreadingHTTPServer):
         self.node, self.leader, self.address = node, leader, f"127.0.0.1:{self.server_port}"
         self.is_silent = False
         self.on_call: Callable[[], int] = lambda: 200
+        # The body for a path, or None to stay silent.
+        self.body_of: Callable[[str], object] = lambda _path: node
         self.keys: list[str | None] = []
         self.probes = 0
 
@@ -43,7 +45,8 @@ class Handler(BaseHTTPRequestHandler):
 
     def answer(self, status: int, producer: int) -> None:
         with suppress(ConnectionError):
-            if self.server.is_silent:
+            body = self.server.body_of(self.path)
+            if self.server.is_silent or body is None:
                 # Ends when the client gives up.
                 self.rfile.read(1)
                 return
@@ -53,7 +56,7 @@ class Handler(BaseHTTPRequestHandler):
             if producer != self.server.node:
                 self.send_header("slotkeeper-forwarded-by", str(self.server.node))
             self.end_headers()
-            self.wfile.write(json.dumps(self.server.node).encode())
+            self.wfile.write(json.dumps(body).encode())
 
 
 @contextmanager

@@ -44,6 +44,19 @@ def test_a_slow_leader_keeps_its_call() -> None:
         assert call() == 1
 
 
+def test_a_watch_takes_a_newer_list_from_a_follower_while_the_leader_is_out_of_reach() -> None:
+    with mock_servers(leader=1) as servers:
+        for server, revision in zip(servers, [5, 4, 6], strict=True):
+            copy = {"items": [revision], "revision": revision}
+            server.body_of = lambda path, copy=copy: None if "after=" in path else copy
+        watch = Client(addresses(servers), PATIENCE_SECONDS).watch_endpoints("web")
+        assert next(watch) == [5]
+
+        servers[0].is_silent, lists = True, []
+        threading.Thread(target=lambda: lists.append(next(watch)), daemon=True).start()
+        assert wait_for("the next list", lambda: lists) == [[6]]
+
+
 def test_calls_that_are_not_late_share_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     started: list[watchdog.Action] = []
     monkeypatch.setattr(watchdog, "_timers", watchdog.Timers())

@@ -98,8 +98,8 @@ def test_a_watch_outlasts_an_outage_and_ends_with_the_service(fleet, tmp_path, m
     watch = watcher.watch_endpoints("web")
     first = next(watch)
 
-    request, outages, lists = watcher.request, [], []
-    monkeypatch.setattr(watcher, "request", noting_outages)
+    request, outages, lists = watcher._retry, [], []
+    monkeypatch.setattr(watcher, "_retry", noting_outages)
     monkeypatch.setattr(watcher, "_timeout", 0.5)
     fleet.kill_servers()
     threading.Thread(target=lambda: lists.append(next(watch)), daemon=True).start()

@@ -1,7 +1,7 @@
 //! Tests of the search for the leader.
 
 use slotkeeper_api::headers::{FORWARDED_BY, LEADER, NODE};
-use slotkeeper_testkit::wait::eventually;
+use slotkeeper_testkit::wait::{DEADLINE, eventually};
 
 use super::*;
 use crate::access::saved::SavedCluster;
@@ -46,6 +46,28 @@ async fn a_silent_server_that_has_never_named_itself_is_left_once_another_one_le
 
     Client::new(options, deps()).unwrap().job("j").await.unwrap();
     assert_eq!(silent.count("GET /v1/jobs/j"), 1);
+}
+
+#[tokio::test]
+async fn a_watch_takes_a_newer_list_from_a_follower_while_the_leader_is_out_of_reach() {
+    let list = |revision: u64| {
+        let endpoint = json!({"allocation_id": uuid::Uuid::nil(), "host": "h", "port": revision});
+        json!({"items": [endpoint], "revision": revision})
+    };
+    let follower = async |revision| {
+        ScriptedServer::start(move |asked| match asked.query.contains("consistency=stale") {
+            true => Reply::ok(list(revision)),
+            false => Reply::Hang,
+        })
+        .await
+    };
+    let leader = ScriptedServer::start(|_| Reply::Hang).await;
+    let (behind, current) = (follower(4).await, follower(6).await);
+    let client = client(&[&leader, &behind, &current]).with_limits(DEADLINE, DEADLINE);
+
+    let known = serde_json::from_value(list(5)).unwrap();
+    let changed = tokio::time::timeout(DEADLINE, client.changed_endpoints("j", &known)).await;
+    assert_eq!(changed.unwrap().unwrap().revision.0, 6);
 }
 
 #[tokio::test]

@@ -196,7 +196,7 @@ impl Client {
         probes.entry(address.to_owned()).or_insert_with(start).clone()
     }
 
-    fn servers_other_than(&self, address: &str) -> Vec<String> {
+    pub(crate) fn servers_other_than(&self, address: &str) -> Vec<String> {
         self.servers().addresses().iter().filter(|other| *other != address).cloned().collect()
     }
 }

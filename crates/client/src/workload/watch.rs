@@ -26,13 +26,18 @@ const DISTANCE_MAX: Duration = Duration::from_millis(500);
 pub struct Watch<'client> {
     client: &'client Client,
     wait: Duration,
+    long_wait: Duration,
     distance: Duration,
     next_at: Instant,
 }
 
 impl<'client> Watch<'client> {
     pub fn new(client: &'client Client) -> Self {
-        Self { client, wait: SHORT_WAIT, distance: DISTANCE_MIN, next_at: Instant::now() }
+        Self::with_long_wait(client, LONG_WAIT)
+    }
+
+    pub(crate) fn with_long_wait(client: &'client Client, long_wait: Duration) -> Self {
+        Self { client, wait: SHORT_WAIT, long_wait, distance: DISTANCE_MIN, next_at: Instant::now() }
     }
 
     /// Reads an allocation when it ends, when the number of its job's slots changes, or after some seconds.
@@ -50,7 +55,7 @@ impl<'client> Watch<'client> {
         let answer = self.client.call(Request::new(Method::Get, target).waiting(self.wait)).await;
 
         if answer.is_ok() && began.elapsed() >= self.wait {
-            self.wait = LONG_WAIT;
+            self.wait = self.long_wait;
             self.distance = DISTANCE_MIN;
         } else {
             self.wait = SHORT_WAIT;
