@@ -134,7 +134,7 @@ impl EquivalenceClass {
         Self { owner: Some(job.clone()), ..self }
     }
 
-    /// As [`Room::serves`].
+    /// Whether a job in `queue` may use a TaskManager of this shape, and the launcher of `work`.
     pub fn serves(&self, queue: Lineage<'_>, work: Option<&WorkSpec>) -> Result<(), RefusalReason> {
         self.room().serves(queue, work)
     }
