@@ -219,7 +219,7 @@ fn a_limit_is_checked_before_any_upload() {
     );
     let secrets = |count: u32| format!("$(seq -f '--env-file V%g=p/pw' {count})");
     // The server may still be writing its own files at the top of the store.
-    let stored = || site.prints("find data/store -mindepth 2 -type f | sort");
+    let stored = || site.prints("find data -path '*/store/*/*' -type f | sort");
     let before = stored();
 
     site.refuses("sk submit -f many.yaml", "at most 100 stages");
