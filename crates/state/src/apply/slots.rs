@@ -367,26 +367,34 @@ impl Transaction<'_> {
         job.queue.clone()
     }
 
-    /// Changes the slots or moves of a requirement, if the job still has it. A requirement that was already
-    /// waiting keeps its place in the order, and a batch keeps that of its submission.
+    /// Changes the slots or moves of a requirement, if the job still has it.
     pub(super) fn change_requirement(
         &mut self,
         id: &JobId,
         name: &RequirementName,
         change: impl FnOnce(&mut RequirementState),
     ) {
-        let (now, revision) = (self.state.now, self.revision);
-        let is_level_4 = self.state.feature_level() >= FeatureLevel::FOUR;
         let job = Arc::make_mut(self.state.jobs.get_mut(id).expect("an allocation's job is known"));
-        let keeps_its_place = is_level_4 && job.batch.is_some();
         let Some(line) = job.requirements.get_mut(name) else { return };
-        let before = u64::from(line.pending());
+        let before = line.pending();
         change(line);
         line.update_moves();
         if line.rollout.is_some() {
             self.changed_rollouts.insert((id.clone(), name.clone()));
         }
-        let after = u64::from(line.pending());
+        self.note_pending(id, name, before);
+    }
+
+    /// Updates the indexes for a requirement that had `before` pending slots. One that was already waiting
+    /// keeps its place in the order, and a batch keeps that of its submission.
+    pub(super) fn note_pending(&mut self, id: &JobId, name: &RequirementName, before: u32) {
+        let (now, revision) = (self.state.now, self.revision);
+        let is_level_4 = self.state.feature_level() >= FeatureLevel::FOUR;
+        let job = Arc::make_mut(self.state.jobs.get_mut(id).expect("it was just changed"));
+        let keeps_its_place = is_level_4 && job.batch.is_some();
+        let line = job.requirements.get_mut(name).expect("it was just changed");
+
+        let (before, after) = (u64::from(before), u64::from(line.pending()));
         self.state
             .indexes
             .change_load(&job.queue, |load| load.pending_slots = load.pending_slots + after - before);

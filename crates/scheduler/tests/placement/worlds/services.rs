@@ -191,6 +191,54 @@ fn each_replica_has_its_own_backoff_and_a_crash_loop_ends_by_itself() {
     assert_eq!((world.ready().len(), world.trouble()), (3, None));
 }
 
+/// The last of three replicas has crashed so often in a row, and is ready again.
+fn after_crashes(count: u32) -> World {
+    let mut world = serving(&[8]);
+    for earlier in 0..count {
+        world.crash(world.slots("web")[2]);
+        world.serve((1 << earlier) + 1);
+    }
+    assert_eq!(world.ready().len(), 3);
+    world
+}
+
+#[test]
+fn a_crash_of_an_old_replica_does_not_count_against_the_version_that_replaces_it() {
+    for count in [3, 4] {
+        let mut world = after_crashes(count);
+        world.deploy("v2", 3);
+        world.crash(world.ready()[2]);
+        world.serve(20);
+        assert_eq!((world.ready_versions(), world.trouble()), (vec!["v2".to_owned(); 3], None), "{count}");
+    }
+}
+
+#[test]
+fn a_version_is_not_good_because_replicas_of_an_earlier_one_serve() {
+    let mut world = after_crashes(4);
+    world.deploy("loads", 3);
+    world.serve(2);
+    world.deploy("v3", 3);
+    assert_eq!(world.service().rollout.as_ref().unwrap().good, None);
+}
+
+#[test]
+fn a_rollback_to_an_equal_version_leaves_no_pending_slot_of_a_move() {
+    let mut world = serving(&[8]);
+    world.deploy("v1", 0);
+    world.deploy("loads", 2);
+    world.deploy("v1", 2);
+    world.serve(3);
+    let moving = world.service().moves.under_way[0].clone();
+    assert!(moving.replacement.is_some());
+
+    world.crash(moving.old);
+    world.run(Command::Service(ServiceCommand::RollBack(job("web"))));
+    world.serve(15);
+    assert_eq!(world.ready_versions(), ["v1"; 2]);
+    assert!(world.state.indexes().pending().is_empty());
+}
+
 #[test]
 fn scaling_down_ends_the_replicas_that_take_no_requests_and_an_equal_file_keeps_the_number() {
     let mut world = serving(&[8]);

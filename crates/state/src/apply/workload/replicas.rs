@@ -27,7 +27,7 @@ const ENDS_EXAMINED: usize = 64;
 enum Verdict {
     /// It is no longer wanted, or it is replaced already.
     Retired,
-    /// Its machine or its room was taken away.
+    /// Its machine or its room was taken away, or it has failed as a version that is no longer started.
     Lost,
     Recycled,
     /// The machine may be at fault.
@@ -62,9 +62,17 @@ impl Transaction<'_> {
         change: impl FnOnce(&mut Rollout) -> T,
     ) -> Option<T> {
         let job = Arc::make_mut(self.state.jobs.get_mut(id)?);
-        let result = change(Arc::make_mut(job.requirements.get_mut(name)?.rollout.get_or_insert_default()));
+        let line = job.requirements.get_mut(name)?;
+        let before = line.pending();
+        let result = change(Arc::make_mut(line.rollout.get_or_insert_default()));
+        let after = line.pending();
+
         self.state.indexes.note_crashes(id, job.has_had_crash());
         self.changed_rollouts.insert((id.clone(), name.clone()));
+        // A move may wait for a replica of the last good version.
+        if after != before {
+            self.note_pending(id, name, before);
+        }
         Some(result)
     }
 
@@ -72,8 +80,10 @@ impl Transaction<'_> {
     pub(crate) fn last_good_version(&self, line: &RequirementState) -> Option<Version> {
         let fresh = Rollout { version: 1, ..Rollout::default() };
         let rollout = line.rollout.as_deref().unwrap_or(&fresh);
-        let has_served =
-            rollout.has_passed || line.standings(self.state).any(|(.., standing)| standing.is_ready());
+        let has_served = rollout.has_passed
+            || line.standings(self.state).any(|(_, slot, standing)| {
+                standing.is_ready() && slot.replica.as_ref().is_none_or(|own| own.version == rollout.version)
+            });
         let is_good = has_served && self.state.now >= rollout.crash_loop_until && line.requirement.min == 0;
         let present =
             is_good.then(|| Version { number: rollout.version, requirement: line.requirement.clone() });
@@ -182,23 +192,27 @@ impl Transaction<'_> {
     /// Begins the backoff of a replica that has ended, and judges its version.
     pub(crate) fn note_replica_end(&mut self, slot: &Allocation, reason: &EndReason) {
         let Some((replica, name)) = slot.replica.as_deref().zip(slot.requirement.as_ref()) else { return };
-        let Some(is_service) = self.line(&slot.job, name).map(|line| line.service().is_some()) else {
-            return;
-        };
+        let Some(line) = self.line(&slot.job, name) else { return };
+        let is_service = line.service().is_some();
+        let is_replaced = line.rollout.as_ref().is_some_and(|rollout| !rollout.starts(replica.version));
         if replica.health == ReplicaHealth::Passing {
             self.note_endpoints_change(&slot.job, name);
         }
 
         let now = self.state.now;
         let ran_ms = now.0.saturating_sub(slot.granted_at.0);
-        let verdict = verdict(reason, ran_ms);
+        let verdict = match verdict(reason, ran_ms) {
+            Verdict::NotStarted | Verdict::Crashed if is_replaced => Verdict::Lost,
+            verdict => verdict,
+        };
         let has_failed = matches!(verdict, Verdict::NotStarted | Verdict::Crashed);
         if is_service && !has_failed && self.has_no_failed_replica(&slot.job, name) {
             self.resume_moves(&slot.job, name);
         }
 
         let has_recovered = ran_ms >= BACKOFF_MAX_MS && !matches!(replica.health, ReplicaHealth::Starting(_));
-        let earlier = if has_recovered || verdict == Verdict::Recycled { 0 } else { replica.history.crashes };
+        let counts_anew = has_recovered || is_replaced || verdict == Verdict::Recycled;
+        let earlier = if counts_anew { 0 } else { replica.history.crashes };
         let crashes = earlier.saturating_add(has_failed.into());
         let backoff_ms = match verdict {
             Verdict::Crashed => (BACKOFF_MS << earlier.min(6)).min(BACKOFF_MAX_MS),
@@ -351,6 +365,7 @@ impl Transaction<'_> {
                     rollout.vacancies.truncate(pending);
                     if let Some(good) = rollout.good.take_if(|_| is_complete) {
                         rollout.previous = rollout.service.is_some().then_some(good);
+                        rollout.forget_crashes();
                     }
                 });
             }
@@ -362,6 +377,11 @@ impl Transaction<'_> {
 }
 
 impl Rollout {
+    /// Whether new replicas can have this version.
+    fn starts(&self, version: u64) -> bool {
+        version == self.version || self.good.as_ref().is_some_and(|good| good.number == version)
+    }
+
     /// The crashes so far were those of another version.
     pub(crate) fn forget_crashes(&mut self) {
         self.last_crash = None;
