@@ -2,10 +2,13 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use rustls::client::ResolvesClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -15,7 +18,8 @@ use super::{pem, provider};
 
 /// Accepts any certificate, and therefore refuses a connection that leaves this machine.
 ///
-/// `identity` is the PEM text of a client's key and certificate.
+/// `identity` is the PEM text of a client's key and certificate. Without it, the handshake fails if the
+/// server asks for one.
 pub async fn connect_local(
     connection: TcpStream,
     identity: Option<&str>,
@@ -32,15 +36,38 @@ pub async fn connect_local(
         .with_custom_certificate_verifier(Arc::new(AnyCertificate(
             provider().signature_verification_algorithms,
         )));
+    let request = Arc::new(CertificateRequest::default());
     let config = match identity {
         Some(text) => {
             let chain = pem::certificates(text).map_err(io::Error::other)?;
             let key = pem::key(text).map_err(io::Error::other)?;
             builder.with_client_auth_cert(chain, key).map_err(io::Error::other)?
         }
-        None => builder.with_no_client_auth(),
+        None => builder.with_client_cert_resolver(request.clone()),
     };
-    TlsConnector::from(Arc::new(config)).connect(peer.into(), connection).await
+    let secured = TlsConnector::from(Arc::new(config)).connect(peer.into(), connection).await?;
+
+    // With TLS 1.3, the server's refusal would arrive only after the handshake.
+    if request.was_made.load(Ordering::Relaxed) {
+        return Err(io::Error::other("the server asks for a client certificate"));
+    }
+    Ok(secured)
+}
+
+#[derive(Debug, Default)]
+struct CertificateRequest {
+    was_made: AtomicBool,
+}
+
+impl ResolvesClientCert for CertificateRequest {
+    fn resolve(&self, _authorities: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.was_made.store(true, Ordering::Relaxed);
+        None
+    }
+
+    fn has_certs(&self) -> bool {
+        false
+    }
 }
 
 #[derive(Debug)]
