@@ -40,17 +40,29 @@ impl Service {
     pub fn of(faults: &[Dealt], calm_ended_ns: u64, operations: &[Operation]) -> Self {
         let mut acknowledged_ns: Vec<u64> = operations.iter().filter_map(acknowledged).collect();
         acknowledged_ns.sort_unstable();
+        Self::of_times(faults, calm_ended_ns, &acknowledged_ns)
+    }
+
+    fn of_times(faults: &[Dealt], calm_ended_ns: u64, acknowledged_ns: &[u64]) -> Self {
         let mut silences = Vec::new();
         for (number, fault) in faults.iter().enumerate() {
             let mut note = |when, nanoseconds: Option<u64>| {
                 let milliseconds = nanoseconds.map(|time| time / 1_000_000);
                 silences.push(Silence { kind: fault.kind, when, milliseconds });
             };
+            let next = faults.get(number + 1);
+            let until_ns = next.map_or(calm_ended_ns, |next| next.began_ns);
+
             if fault.kind.leaves_a_majority() {
-                note(DURING, longest_silence(&acknowledged_ns, fault.began_ns, fault.ended_ns));
+                // The next fault may take the majority away before another write is acknowledged.
+                let during = if next.is_some_and(|next| !next.kind.leaves_a_majority()) {
+                    Some(longest_silence_within(acknowledged_ns, fault.began_ns, until_ns))
+                } else {
+                    longest_silence(acknowledged_ns, fault.began_ns, fault.ended_ns)
+                };
+                note(DURING, during);
             }
-            let until_ns = faults.get(number + 1).map_or(calm_ended_ns, |next| next.began_ns);
-            note(AFTER, Some(longest_silence_within(&acknowledged_ns, fault.ended_ns, until_ns)));
+            note(AFTER, Some(longest_silence_within(acknowledged_ns, fault.ended_ns, until_ns)));
         }
         Self { silences }
     }
@@ -120,7 +132,19 @@ fn acknowledged(operation: &Operation) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::longest_silence_within;
+    use super::*;
+
+    #[test]
+    fn an_outage_of_all_servers_does_not_count_against_the_fault_before_it() {
+        let ns = |seconds: u64| seconds * 1_000_000_000;
+        let faults = [(FaultKind::LateLeader, 10, 20), (FaultKind::KillAll, 20, 24)]
+            .map(|(kind, began, ended)| Dealt { kind, began_ns: ns(began), ended_ns: ns(ended) });
+        let too_long =
+            |seconds: [u64; 4]| Service::of_times(&faults, ns(27), &seconds.map(ns)).longer_than(5_000);
+
+        assert_eq!(too_long([11, 15, 19, 26]), [""; 0]);
+        assert_eq!(too_long([11, 12, 13, 26]), ["no write was acknowledged for 7000 ms during LateLeader"]);
+    }
 
     #[test]
     fn an_outage_that_begins_a_moment_after_a_fault_counts() {
