@@ -413,7 +413,7 @@ def test_people_come_from_the_upgrade_and_keep_their_applications(sandbox, relea
     apply_application(alice, sandbox.folder)
     work = work_of(fleet, "flink.app.controller")
     work.api("/v1/elections/flink.app.controller/campaign", "POST", CAMPAIGN)
-    assert write_record(bob, "flink.app.controller") == 200
+    assert write_record(bob, "flink.app.controller") == 403
     refused("finalize-upgrade", fleet.run("users", "list"))
     processes = sandbox.launched()
 
