@@ -2,12 +2,14 @@
 
 import contextlib
 import json
+import os
 import sys
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
 from harness import PROGRAM, Fleet, Person, Sandbox, Slotkeeper, free_ports, wait_for
+from harness.releases import released_client
 
 from .markers import Circle, Markers, marker
 
@@ -32,8 +34,9 @@ echo ready; exec sleep 3600
 # The work users may be unable to run any other Python.
 SYSTEM_PYTHON = "/usr/bin/python3"
 # The second call keeps the task alive after the first has ended. Large arguments of an initializer go through the store.
+EXECUTOR_OPTIONS = 'max_workers=1, initializer=len, initargs=[open("call").read() + 2**20 * " "]'
 EXECUTOR = """import subprocess, slotkeeper
-with slotkeeper.Executor(slotkeeper.Client(), 1, initializer=len, initargs=[open("call").read() + 2**20 * " "]) as pool:
+with slotkeeper.Executor(slotkeeper.Client(), {}) as pool:
     for outcome in pool.map(subprocess.getoutput, [open("call").read(), "sleep 3600"]):
         print("returned", flush=True)
 """
@@ -64,6 +67,9 @@ class Scene:
     def __init__(self, sandbox: Sandbox, program: str = PROGRAM) -> None:
         self.sandbox, self.markers = sandbox, Markers()
         self.processes: list[Process] = []
+        # Release 0.7 has no services, and needs its own Python client.
+        self.is_current = program == PROGRAM
+        self.services = [SERVICE] if self.is_current else []
         # It stands for the users' own computers.
         self.computers = sandbox.folder / "computers"
         self.computers.mkdir(0o700)
@@ -129,8 +135,11 @@ class Scene:
         alice.output("submit", "reused", "--dir", home, "--", "sh", "run.sh", "deleted")
         alice.output("submit", RETRIED, "--dir", desk / "broken", "--time", "1h", "--", "sh", "run.sh")
         variables = ["--private-env", "--env", f"KEY={marker('private-variable')}"]
-        alice.output("submit", SERVICE, "--dir", home, *variables, "--replicas", "0", "--port", "auto", "--", *running)
-        self.sandbox.start("executor", [*alice.env, SYSTEM_PYTHON, "-c", EXECUTOR], cwd=desk)
+        for service in self.services:
+            alice.output("submit", service, "--dir", home, *variables, "--replicas", "0", "--port", "auto", "--", *running)
+        client = [] if self.is_current else [f"PYTHONPATH={released_client(self.sandbox.folder)}:{os.environ['PYTHONPATH']}"]
+        script = EXECUTOR.format(EXECUTOR_OPTIONS if self.is_current else "")
+        self.sandbox.start("executor", [*alice.env, *client, SYSTEM_PYTHON, "-c", script], cwd=desk)
 
         assert alice.run("wait", "job", RETRIED).returncode == 1
         alice.output("jobs", "retry", RETRIED, "--dir", desk / "fixed")
@@ -215,14 +224,15 @@ class Scene:
             job["job_id"] for job in self.fleet.api("/v1/jobs")["items"] if job["job_id"].startswith("python-")
         ]
         stages = [f"{self.pipelines[0]}-{marker('stage')}", *(f"{pipeline}-last" for pipeline in self.pipelines)]
-        self.jobs = [RUNNING, ENDED, RETRIED, SERVICE, self.executor_job, "borrower", "reused", *stages]
+        self.jobs = [RUNNING, ENDED, RETRIED, *self.services, self.executor_job, "borrower", "reused", *stages]
         self.login_path = str(self.alice.token_file.relative_to(self.alice.home.parent))
         self.active = [self.wait_until_running(job) for job in (RUNNING, RETRIED, stages[0])]
 
         self.note_processes(RUNNING, [*PATHS, self.login_path])
         self.note_processes(ENDED, PATHS)
         self.note_processes(RETRIED, ["data"])
-        self.note_processes(self.executor_job, [".slotkeeper-parts", ".slotkeeper-outcomes"])
+        arguments = ".slotkeeper-parts" if self.is_current else ".slotkeeper-calls"
+        self.note_processes(self.executor_job, [arguments, ".slotkeeper-outcomes"])
         # Bob and Carol name Alice's process under jobs of their own.
         self.processes += [Process(job, self.active[0], ["notes", "out/result"]) for job in ("reused", "borrower")]
         self.dir_ids, self.chunk_ids = self.stored_ids("dirs"), self.stored_ids("chunks")

@@ -72,7 +72,8 @@ def test_chunks_that_outlast_every_fixed_limit_arrive_in_both_directions(hub, sa
 def test_a_file_that_only_a_slow_worker_has_is_copied(hub, sandbox):
     fleet, remote = fleet_with_remote(sandbox, ["worker"])
     fleet.start_agent("worker", WORKER)
-    fleet.output("submit", "job", "--wait", "--", "sh", "-c", f"head -c {2 * MIB} /dev/urandom >out")
+    # Without a declared result, the worker would also upload the new file to the store.
+    fleet.output("submit", "job", "--wait", "--result", "other", "--", "sh", "-c", f"head -c {2 * MIB} /dev/urandom >out")
     link = throttle("eth0", 1, remote.prefix)
 
     fleet.output("cp", "job:out", sandbox.folder / "out")

@@ -46,6 +46,13 @@ def released_program(level: int = LAST_LEVEL) -> str:
     return str(program)
 
 
+def released_client(folder: Path) -> Path:
+    """Unpacks the last release's Python client below `folder`, and returns the entry for PYTHONPATH."""
+    archive = subprocess.check_output(["git", "-C", TOP, "archive", released_commit(), "clients/python"])
+    subprocess.run(["tar", "--extract", "--directory", folder], input=archive, check=True)
+    return folder / "clients/python"
+
+
 def unpack_source(commit: str) -> Path:
     tree = FOLDER / "tree"
     shutil.rmtree(tree, ignore_errors=True)
